@@ -39,6 +39,10 @@ impl AllowancePool {
         Self::new(self.max, self.guaranteed)
     }
 
+    pub(crate) fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn allowance(self: &Arc<Self>) -> Allowance {
         Allowance {
             pool: Arc::clone(self),

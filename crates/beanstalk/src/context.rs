@@ -8,7 +8,7 @@ use tokio::{
     task::yield_now,
 };
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
-use trellis_node::{Budget, ClientLog};
+use trellis_node::{Budget, ClientLog, SessionReply};
 use trellis_tls::{HandshakePool, RateLimitedLog};
 use trellis_types::limits;
 use trellis_wire::beanstalk::proxy::GUARANTEED_WATCHES;
@@ -120,6 +120,17 @@ impl FrontendContext {
             self.spare_eviction.notify_one();
         }
         token
+    }
+
+    /// Replaces a long list with an error if unsent replies take twice their limit. A list cannot
+    /// wait for memory as a body does, because nothing else stores it.
+    pub(crate) fn limit_list(&self, reply: SessionReply) -> SessionReply {
+        let is_long = reply.list_bytes() > limits::UNBUDGETED_BYTES;
+        if is_long && self.unsent_replies.used() / 2 >= self.settings.unsent_reply_bytes_max {
+            SessionReply::OutOfMemory
+        } else {
+            reply
+        }
     }
 
     /// Waits until a connection may read the next part of a body that it discards.

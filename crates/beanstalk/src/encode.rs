@@ -30,6 +30,33 @@ impl PendingBodyReply {
         self.job
     }
 
+    pub(crate) fn is_peek(&self) -> bool {
+        !self.is_reserved
+    }
+
+    /// Returns whether the body is still in another group.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.body.is_remote()
+    }
+
+    /// See [`PinnedBody::into_local`].
+    pub(crate) fn into_local(self) -> impl Future<Output = std::io::Result<Self>> + Send {
+        let Self {
+            is_reserved,
+            job,
+            body,
+        } = self;
+        let download = body.into_local();
+        async move {
+            let body = download.await?;
+            Ok(Self {
+                is_reserved,
+                job,
+                body,
+            })
+        }
+    }
+
     /// Returns the size of the body.
     pub(crate) fn bytes(&self) -> usize {
         self.body.bytes() as usize

@@ -163,6 +163,17 @@ pub trait BodySource: Send + Sync {
     /// Returns the body, from disk if necessary, so this may block. Fails if the disk fails or the
     /// body is missing or corrupt.
     fn read(&self) -> io::Result<Bytes>;
+
+    /// Returns whether the body is on another node. Only [`Self::download`] can then return it.
+    fn is_remote(&self) -> bool {
+        false
+    }
+
+    /// Requests a remote body at once, and returns a future for it. This works only once. Returns
+    /// `None` for a local body.
+    fn download(&mut self) -> Option<BoxFuture<'static, io::Result<Bytes>>> {
+        None
+    }
 }
 
 impl PinnedBody {
@@ -224,6 +235,25 @@ impl PinnedBody {
         match &self.body {
             PinnedContent::Inline(_) => true,
             PinnedContent::Stored(body) => body.holds_memory(),
+        }
+    }
+
+    /// See [`BodySource::is_remote`].
+    pub fn is_remote(&self) -> bool {
+        matches!(&self.body, PinnedContent::Stored(body) if body.is_remote())
+    }
+
+    /// Requests the body at once if it is remote. The future returns a body that can be read.
+    pub fn into_local(mut self) -> impl Future<Output = io::Result<Self>> + Send {
+        let download = match &mut self.body {
+            PinnedContent::Inline(_) => None,
+            PinnedContent::Stored(body) => body.download(),
+        };
+        async move {
+            if let Some(download) = download {
+                self.body = PinnedContent::Inline(download.await?);
+            }
+            Ok(self)
         }
     }
 

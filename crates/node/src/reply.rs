@@ -94,6 +94,17 @@ pub(crate) struct ReplyProperties<'a> {
 }
 
 impl SessionReply {
+    /// Returns the approximate encoded size of a list of tubes, or 0 for any other reply.
+    pub fn list_bytes(&self) -> usize {
+        let Self::Tubes(names) = self else {
+            return 0;
+        };
+        names
+            .iter()
+            .map(|name| name.as_str().len() + "- \n".len())
+            .sum()
+    }
+
     #[deny(
         clippy::wildcard_enum_match_arm,
         clippy::match_wildcard_for_single_variants

@@ -31,6 +31,12 @@ pub struct NodeSettings {
     pub connections_max: usize,
     /// The memory for the bodies that are being received or wait for their reply, on all ports.
     pub body_pool_bytes: usize,
+    /// The memory for the bodies that other groups send with their replies. Further bodies stay in
+    /// those groups until a client is ready for them.
+    pub remote_body_bytes: usize,
+    /// The limit on the large replies between groups that cannot wait for memory: lists of tubes,
+    /// and peeked bodies from older releases.
+    pub remote_reply_bytes_max: usize,
     /// The maximum jump of cluster time after the whole cluster was down (design 4).
     pub max_downtime: Duration,
     /// How long `stats` waits for the other nodes' counters.
@@ -73,6 +79,8 @@ impl Default for NodeSettings {
             body_bytes_max: limits::BODY_BYTES_DEFAULT,
             connections_max: limits::CONNECTIONS_MAX_DEFAULT,
             body_pool_bytes: 128 * 1024 * 1024,
+            remote_body_bytes: limits::UNSENT_REPLY_BYTES_MAX / 2,
+            remote_reply_bytes_max: limits::UNSENT_REPLY_BYTES_MAX * 2,
             max_downtime: Duration::from_secs(30 * 24 * 3600),
             stats_timeout: Duration::from_secs(1),
             election_timeout_max: Duration::from_millis(900),

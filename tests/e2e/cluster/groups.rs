@@ -1,7 +1,9 @@
 //! Sharding: several Raft groups divide the tubes between them and appear to clients as one server.
 
 use std::{
-    io, thread,
+    io::{self, Read as _, Write as _},
+    net::TcpStream,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -58,6 +60,55 @@ fn watching_client(cluster: &Cluster, node: u16, tubes: &[&str]) -> Client {
         .expect_reply(&ignore, &Reply::Watching(tubes.len()))
         .expect("ignored");
     client
+}
+
+/// The bodies exceed the link's window and the socket buffers. They must outlast the job and the
+/// session.
+#[test]
+fn bodies_wait_in_their_group_until_a_late_client_reads_them() {
+    const PEEKS: usize = 400;
+    let cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .groups(2)
+        .nodes(1)
+        .settings(&[("TRELLIS_MEMORY_BYTES_MAX", "268435456")])
+        .start()
+        .expect("the groups become ready");
+    let placed = place(&cluster, 0, "far", "1");
+    assert_eq!(placed.status, 200, "{}", placed.body);
+    let body = "x".repeat(60_000);
+    let mut other = Client::for_tube(cluster.address(0), &tube("far")).expect("a client");
+    let job = other.put(&body, 0).expect("a put");
+
+    // The commands arrive together, so the node submits many before the first reply.
+    let mut late = TcpStream::connect(cluster.address(0)).expect("a connection");
+    late.set_read_timeout(Some(REQUEST_TIMEOUT))
+        .expect("a socket");
+    let peeks = "peek-ready\r\n".repeat(PEEKS);
+    let commands = format!("use far\r\n{peeks}delete {}\r\nquit\r\n", job.0);
+    late.write_all(commands.as_bytes())
+        .expect("the commands are sent");
+
+    // A worker on the same link is served meanwhile.
+    let second = other.put(&body, 3_600).expect("a put");
+    let reserved = Reply::Reserved {
+        job: second,
+        body: body.clone().into(),
+    };
+    other
+        .expect_reply(&Request::ReserveJob(second), &reserved)
+        .expect("reserved");
+
+    let mut received = String::new();
+    late.read_to_string(&mut received).expect("all replies");
+    let found = format!("FOUND {} 60000\r\n{body}\r\n", job.0).repeat(PEEKS);
+    let expected = format!("USING far\r\n{found}DELETED\r\n");
+    assert!(
+        received == expected,
+        "received {} of {} bytes",
+        received.len(),
+        expected.len()
+    );
 }
 
 /// Nodes 0 to 2 form group 0, and nodes 3 to 5 form group 1.

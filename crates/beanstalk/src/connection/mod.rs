@@ -3,6 +3,7 @@
 
 mod admission;
 mod credentials;
+mod fetch;
 mod outbox;
 mod proxied;
 mod reader;

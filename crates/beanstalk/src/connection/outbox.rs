@@ -10,7 +10,6 @@
 //! to stop. Lock order: outbox state, then memory budget.
 
 use std::{
-    io,
     net::IpAddr,
     sync::{
         Arc, OnceLock, Weak,
@@ -25,18 +24,17 @@ use tokio::{
     sync::Notify,
     time::{Instant, sleep},
 };
-use trellis_node::{BodyPool, CloseReason, Permit, ReplySink, SessionReply};
+use trellis_node::{BodyPool, CloseReason, ReplySink, SessionReply};
 use trellis_tls::ClientCertificate;
 use trellis_types::limits;
 use trellis_wire::beanstalk::proxy::Notice;
 
-use super::write_buffer::{BUFFERED_BYTES_MAX, WriteBuffer, WriteChunk, WriteStep};
+use super::{
+    fetch::{Owner, fetch},
+    write_buffer::{BUFFERED_BYTES_MAX, WriteBuffer, WriteStep},
+};
 use crate::{
-    allowance::Allowance,
-    context::FrontendContext,
-    encode::{self, PendingBodyReply},
-    identity::Identity,
-    socket::Socket,
+    allowance::Allowance, context::FrontendContext, identity::Identity, socket::Socket,
     watches::Watches,
 };
 
@@ -67,7 +65,7 @@ pub(crate) struct Outbox {
 /// Why no request may be submitted until an earlier one has its reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Barrier {
-    /// The reply to `list-tubes` can have any size.
+    /// A list of tubes can have any size.
     UnboundedReply,
     /// A proxy has told its client that this `use` or `watch` has succeeded. If it fails, later
     /// commands would act on the wrong tubes, so the connection is closed.
@@ -88,7 +86,7 @@ struct OutboxState {
     input_ended: bool,
     /// Set when the node has ended the session. Buffered replies are still written.
     close_reason: Option<CloseReason>,
-    /// Counts the unanswered requests and the buffered chunks of replies.
+    /// Counts the unanswered requests and the buffered replies.
     pipeline: Allowance,
     watches: Watches,
 }
@@ -107,7 +105,7 @@ impl OutboxState {
     }
 
     fn update_pipeline(&mut self) {
-        let depth = self.unanswered + self.buffer.chunk_count();
+        let depth = self.unanswered + self.buffer.reply_count();
         self.pipeline.set(depth);
     }
 
@@ -313,7 +311,8 @@ impl Outbox {
                 if state.buffer.take_progress() {
                     stalled_since = None;
                 }
-                (state.buffer.next_step(), state.is_finished())
+                let step = state.buffer.next_step(&self.context.fetched_bodies);
+                (step, state.is_finished())
             };
             match step {
                 WriteStep::Idle if is_finished => return WriteEnd::Graceful,
@@ -340,10 +339,14 @@ impl Outbox {
                         () = sleep(STALL_CHECK_INTERVAL.min(self.context.settings.stall_timeout)) => {}
                     }
                 }
-                WriteStep::Fetch(pending) => match self.fetch(pending).await {
-                    Ok((chunks, permit)) => self.state.lock().buffer.complete_fetch(chunks, permit),
-                    Err(_) => return WriteEnd::Broken,
-                },
+                WriteStep::Fetch(pending) => {
+                    // Boxing the future saves its memory in connections that never fetch.
+                    let fetching = Box::pin(fetch(&self.context, self.fetch_owner(), pending));
+                    let Ok((chunks, permit)) = fetching.await else {
+                        return WriteEnd::Broken;
+                    };
+                    self.state.lock().buffer.complete_fetch(chunks, permit);
+                }
             }
         }
     }
@@ -356,55 +359,18 @@ impl Outbox {
         delays_fetch || state.buffer.is_over_allowance() || self.body_pool.is_short()
     }
 
-    /// Waits for memory, reads bodies from the store on a blocking thread, and encodes their
-    /// replies.
-    async fn fetch(&self, pending: Vec<PendingBodyReply>) -> io::Result<(Vec<WriteChunk>, Permit)> {
-        let context = &self.context;
-        let bytes: usize = pending.iter().map(PendingBodyReply::bytes).sum();
-        // All large bodies have one owner, which leaves half of the budget to the others.
-        let is_large = bytes > limits::ORDINARY_BODY_BYTES_MAX;
-        let owner = if is_large {
-            0
-        } else {
-            self.budget_owner()
-                .unwrap_or(std::ptr::from_ref(self).addr())
-        };
-        let charge = bytes.min(context.fetch_charge_max);
-        let reserving = context
-            .fetched_bodies
-            .reserve(&owner, charge, Duration::MAX);
-        let permit = reserving.await.ok_or(io::ErrorKind::TimedOut)?;
-        let _thread = context
-            .fetch_permits
-            .acquire()
-            .await
-            .map_err(io::Error::other)?;
-        let read = tokio::task::spawn_blocking(move || {
-            let mut chunks = Vec::new();
-            let mut encoded = BytesMut::new();
-            for pending in pending {
-                let reply = pending.read().inspect_err(|error| {
-                    tracing::error!(job = %pending.job(), %error, "cannot read a job body");
-                })?;
-                if let Some(body) = encode::append_reply(&reply, &mut encoded) {
-                    chunks.push(WriteChunk::Encoded(encoded.split()));
-                    chunks.push(WriteChunk::Body(body));
-                    encoded.extend_from_slice(b"\r\n");
-                }
-            }
-            chunks.push(WriteChunk::Encoded(encoded));
-            Ok((chunks, permit))
-        });
-        read.await.map_err(io::Error::other)?
+    fn fetch_owner(&self) -> Owner {
+        let connection = Owner::Connection(std::ptr::from_ref(self).addr());
+        self.budget_owner().map_or(connection, Owner::Client)
     }
 
     /// Updates the allowances after a change to the buffer, and wakes the reader if it may
     /// continue.
     fn update_accounting(&self, state: &mut OutboxState) {
-        state.update_pipeline();
         state.buffer.update_allowance();
-        // Lists, statistics and bodies from other groups are in memory before they can be counted.
-        // Only closing a connection frees them.
+        state.update_pipeline();
+        // Lists, statistics and small bodies are in memory before they can be counted. Only closing
+        // a connection frees them.
         if state.buffer.is_over_allowance() && self.body_pool.is_short() {
             let reason = "a client has unread replies, and this node is short of memory";
             self.context.eviction_log.record(&reason);
@@ -447,6 +413,7 @@ impl ReplySink for Outbox {
         let replies = replies.drain(..);
         self.write(state, |state, scratch| {
             for reply in replies {
+                let reply = self.context.limit_list(reply);
                 self.context.errors.record(&reply);
                 if let SessionReply::Watching(count) = &reply {
                     state.watches.on_watching(*count);

@@ -353,7 +353,7 @@ impl<B: NodeHandle> Reader<'_, B> {
                     }
                     DecodeStep::Request(request) => {
                         outcome = matches!(request, Request::Quit).then_some(DecodeOutcome::Quit);
-                        if matches!(request, Request::ListTubes) {
+                        if matches!(request, Request::ListTubes | Request::ListTubesWatched) {
                             barrier = Some(Barrier::UnboundedReply);
                         }
                         SessionRequest::Beanstalk(request)

@@ -11,7 +11,8 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use trellis_node::{Permit, SessionReply};
+use trellis_node::{Budget, Permit, SessionReply};
+use trellis_types::limits;
 use trellis_wire::beanstalk::Reply;
 
 use crate::{
@@ -28,6 +29,9 @@ pub(crate) const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 /// larger.
 const FETCH_BYTES_MAX: usize = 256 * 1024;
 
+/// The approximate size of the longest reply that has no job body or list.
+const STATS_REPLY_BYTES: usize = 1024;
+
 /// The most slices in one vectored write.
 const WRITE_SLICES_MAX: usize = 16;
 
@@ -42,6 +46,8 @@ pub(crate) struct WriteBuffer {
     bytes: usize,
     /// The part of `bytes` that the queued chunks keep in memory.
     memory_bytes: usize,
+    /// The written part of the first chunk, if that is a body. It is freed only with the rest.
+    written_body_bytes: usize,
     /// Whether the connection has made progress since the last call of [`Self::take_progress`].
     progressed: bool,
     /// The size of the bodies that were removed from the front to be read from disk. Nothing may be
@@ -110,6 +116,7 @@ impl WriteBuffer {
             chunks: VecDeque::new(),
             bytes: 0,
             memory_bytes: 0,
+            written_body_bytes: 0,
             progressed: false,
             fetching_bytes: None,
             fetched_bytes: 0,
@@ -123,15 +130,20 @@ impl WriteBuffer {
         self.bytes
     }
 
-    /// Returns the number of chunks, which approximates the number of buffered replies with a body.
-    /// Each uses some memory even if its body is on disk.
-    pub(crate) fn chunk_count(&self) -> usize {
-        self.chunks.len()
+    /// Approximates the number of buffered replies. Each chunk uses some memory even if its body is
+    /// on disk. Encoded replies share a chunk, so they count by size. Otherwise every client in
+    /// turn could use the node's whole pipeline limit for `stats`, and leave the replies unread.
+    pub(crate) fn reply_count(&self) -> usize {
+        self.chunks.len() + self.allowance.count() / STATS_REPLY_BYTES
     }
 
     /// Counts the bytes in memory that have no permit.
     pub(crate) fn update_allowance(&mut self) {
-        self.allowance.set(self.memory_bytes - self.fetched_bytes);
+        let mut bytes = self.memory_bytes - self.fetched_bytes;
+        if self.fetched_bytes == 0 {
+            bytes += self.written_body_bytes;
+        }
+        self.allowance.set(bytes);
     }
 
     /// Returns whether the memory for unsent replies is used up, and this buffer has a part of it.
@@ -163,6 +175,7 @@ impl WriteBuffer {
         self.chunks = VecDeque::new();
         self.bytes = 0;
         self.memory_bytes = 0;
+        self.written_body_bytes = 0;
         self.fetching_bytes = None;
         self.fetched_bytes = 0;
         self.fetch_permit = None;
@@ -183,7 +196,9 @@ impl WriteBuffer {
             // A body in memory is encoded at once only while little is buffered. Otherwise it stays
             // pinned, so that memory does not fill with copies for a client that is not reading.
             EncodedReply::NeedsBody(pending) => {
+                self.update_allowance();
                 if scratch.len() + self.bytes < BUFFERED_BYTES_MAX
+                    && scratch.len() + pending.bytes() <= self.allowance.available()
                     && let Some(reply) = self.reply_at_hand(&pending)
                 {
                     self.append(&reply, scratch);
@@ -337,7 +352,10 @@ impl WriteBuffer {
             if length > written {
                 match front {
                     WriteChunk::Encoded(encoded) => encoded.advance(written),
-                    WriteChunk::Body(body) => body.advance(written),
+                    WriteChunk::Body(body) => {
+                        body.advance(written);
+                        self.written_body_bytes += written;
+                    }
                     WriteChunk::Pending(..) => {}
                 }
                 return;
@@ -346,14 +364,19 @@ impl WriteBuffer {
                 return;
             }
             written -= length;
+            self.written_body_bytes = 0;
             self.chunks.pop_front();
         }
     }
 
     /// Returns what to do after [`Self::flush`] has written what it could.
-    pub(crate) fn next_step(&mut self) -> WriteStep {
+    pub(crate) fn next_step(&mut self, fetch_budget: &Budget) -> WriteStep {
         match self.chunks.front() {
-            Some(WriteChunk::Pending(..)) => WriteStep::Fetch(self.begin_fetch()),
+            // A small fetch needs no permit, so it does not have to join the queue.
+            Some(WriteChunk::Pending(..)) if fetch_budget.has_waiters() => {
+                WriteStep::Fetch(self.begin_fetch(limits::UNBUDGETED_BYTES))
+            }
+            Some(WriteChunk::Pending(..)) => WriteStep::Fetch(self.begin_fetch(FETCH_BYTES_MAX)),
             Some(_) => WriteStep::WaitWritable,
             None => WriteStep::Idle,
         }
@@ -373,13 +396,13 @@ impl WriteBuffer {
             .for_each(|chunk| self.push_front(chunk));
     }
 
-    /// Removes pending replies from the front, up to [`FETCH_BYTES_MAX`] but at least one. Writing
+    /// Removes pending replies from the front, up to `bytes_max` but at least one. Writing
     /// is suspended until [`Self::complete_fetch`].
-    fn begin_fetch(&mut self) -> Vec<PendingBodyReply> {
+    fn begin_fetch(&mut self, bytes_max: usize) -> Vec<PendingBodyReply> {
         let mut taken = Vec::new();
         let mut bytes = 0;
         while let Some(WriteChunk::Pending(pending, memory_bytes)) = self.chunks.front() {
-            if bytes > 0 && bytes + pending.bytes() > FETCH_BYTES_MAX {
+            if bytes > 0 && bytes + pending.bytes() > bytes_max {
                 break;
             }
             bytes += pending.bytes();

@@ -18,7 +18,10 @@ use trellis_consensus::time;
 use trellis_queue::RoutingTable;
 use trellis_types::{ConnectionId, GroupId};
 
-use super::link::{self, client::RemoteSession, session::GroupSession};
+use super::{
+    held_lists::HeldLists,
+    link::{self, client::RemoteSession, session::GroupSession},
+};
 use crate::{
     CloseReason, DataPlane, OpenSessionError, PutTarget, ReplySink, Session, SessionReply,
     SessionRequest,
@@ -65,6 +68,10 @@ pub(crate) fn connect(
         inputs: sender.clone(),
         is_multi_group_waiter: false,
         is_proxy_lost: false,
+        lists: HeldLists::new(
+            data_plane.0.sharding.list_bytes.clone(),
+            data_plane.0.settings.remote_reply_bytes_max,
+        ),
     };
     data_plane
         .0
@@ -110,6 +117,8 @@ struct RouterTask {
     is_multi_group_waiter: bool,
     /// See [`RouterInput::ProxyLost`].
     is_proxy_lost: bool,
+    /// The parts of a reply to `list-tubes` that the router has collected.
+    lists: HeldLists,
 }
 
 impl RouterTask {
@@ -139,6 +148,9 @@ impl RouterTask {
                 .into_iter()
                 .chain(next_check);
             let wakeup = self.router.drive(time::now());
+            if !self.router.is_gathering() {
+                self.lists.release();
+            }
             self.update_waiter_count();
             if self.run_actions() || exit_at.is_some_and(|deadline| deadline <= time::now()) {
                 return;
@@ -214,7 +226,7 @@ impl RouterTask {
                 let _ = reply.send(has_jobs);
             }
             RouterInput::HalfClosed | RouterInput::Disconnected => self.router.on_input_end(),
-            RouterInput::Group(group, number, event) => {
+            RouterInput::Group(group, number, mut event) => {
                 // Ignore late events from a session that has since been replaced.
                 let is_current = if group == self.home {
                     true
@@ -226,6 +238,9 @@ impl RouterTask {
                 if is_current {
                     if matches!(event, GroupEvent::Ended(_)) {
                         self.remote_sessions.remove(&group);
+                    }
+                    if let GroupEvent::Replies(replies, _) = &mut event {
+                        self.lists.admit(replies, group == self.home);
                     }
                     self.router.on_group_event(group, event, now);
                 }

@@ -37,6 +37,7 @@ mod admin;
 mod adopt;
 pub(crate) mod client;
 mod handle;
+mod held_lists;
 mod lineage;
 pub(crate) mod link;
 mod merge;

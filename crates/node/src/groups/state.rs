@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicU64, AtomicUsize, Ordering},
 };
 
 use tokio::sync::watch;
@@ -25,6 +25,8 @@ pub(crate) struct ShardingState {
     pub(super) routed_clients: AtomicU64,
     /// The number of those clients that are waiting for a job in several groups.
     pub(crate) multi_group_waiters: AtomicU64,
+    /// The size of the lists of tubes that routers and links hold.
+    pub(super) list_bytes: Arc<AtomicUsize>,
 }
 
 impl Default for ShardingState {
@@ -36,6 +38,7 @@ impl Default for ShardingState {
             client: Arc::default(),
             routed_clients: AtomicU64::new(0),
             multi_group_waiters: AtomicU64::new(0),
+            list_bytes: Arc::default(),
         }
     }
 }

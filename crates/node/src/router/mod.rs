@@ -275,6 +275,12 @@ impl Router {
         )
     }
 
+    /// Whether the first request is collecting the replies of all groups.
+    pub(crate) fn is_gathering(&self) -> bool {
+        let first = self.slots.front();
+        first.is_some_and(|slot| matches!(slot.state, RouteState::Gathering(_)))
+    }
+
     /// Whether the client has reserved a job outside its home group.
     pub(crate) fn has_remote_jobs(&self) -> bool {
         // Job IDs sort by group, so checking both ends is enough.

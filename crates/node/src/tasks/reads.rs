@@ -322,7 +322,7 @@ async fn list_tubes(context: &Arc<NodeContext>, running: &RunningParts, reads: V
 
 async fn is_unused(context: &NodeContext, running: &RunningParts, tube: &TubeName) -> bool {
     let unused = find_unused_tubes(context, running, Some(tube)).await;
-    let consensus = running.consensus;
+    let consensus = &running.consensus;
     consensus.with_machine(|machine| unused.hides(machine, tube))
 }
 

@@ -19,6 +19,10 @@ pub(crate) struct Sizes {
     pub(crate) body_pool_bytes: usize,
     /// The pool for the replies that beanstalkd clients have not read.
     pub(crate) reply_pool_bytes: usize,
+    /// See [`trellis_node::NodeSettings::remote_body_bytes`].
+    pub(crate) remote_body_bytes: usize,
+    /// See [`trellis_node::NodeSettings::remote_reply_bytes_max`].
+    pub(crate) remote_reply_bytes_max: usize,
     /// The limit on beanstalkd connections, unless the settings or the descriptors allow fewer.
     pub(crate) connections_max: usize,
     pub(crate) pipelined_commands_max: usize,
@@ -46,6 +50,7 @@ impl Sizes {
         let set_aside = (FIXED_BYTES + (memory / 4).min(512 * MIB)).max(memory / 5);
         let jobs = memory.saturating_sub(set_aside) as u64 / limits::JOB_MEMORY_BYTES;
         let buffers = (set_aside - FIXED_BYTES).max(32 * MIB);
+        let reply_pool_bytes = (memory / 32).min(limits::UNSENT_REPLY_BYTES_MAX);
 
         // The defaults of the store and of Raft are their full sizes.
         let mut store = StoreOptions::default();
@@ -65,7 +70,9 @@ impl Sizes {
         Self {
             jobs_max: jobs.clamp(1_000, limits::JOBS_MAX_DEFAULT),
             body_pool_bytes: (buffers / 8).min(256 * MIB),
-            reply_pool_bytes: (memory / 32).min(limits::UNSENT_REPLY_BYTES_MAX),
+            reply_pool_bytes,
+            remote_body_bytes: reply_pool_bytes / 2,
+            remote_reply_bytes_max: reply_pool_bytes * 2,
             // An idle connection takes about 8 KiB including its socket, and a busy one 24 KiB.
             connections_max: memory / (64 * KIB),
             pipelined_commands_max: memory / (32 * KIB),
@@ -144,12 +151,13 @@ impl Sizes {
     }
 
     /// The other limits that one HTTP port, the webhooks and beanstalkd clients can reach.
-    pub(crate) fn other_limits(&self) -> [(&'static str, usize); 4] {
+    pub(crate) fn other_limits(&self) -> [(&'static str, usize); 5] {
         let connections = self.connections_max.min(limits::CONNECTIONS_MAX_DEFAULT);
         [
             // Responses and results take two shares each, scans one, and their cache four.
             ("HTTP responses and searches", 9 * self.http.share_bytes),
             ("Webhook requests", self.webhook_bytes),
+            ("Bodies from other shards", self.remote_body_bytes),
             ("Incoming beanstalkd commands", self.read_ahead_bytes),
             ("Idle beanstalkd connections", connections * 8 * KIB),
         ]
@@ -171,8 +179,8 @@ mod tests {
         parts.iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// No sum includes the heap of busy or HTTP connections, Adf, snapshots, or the requests
-    /// that other nodes forward. `make memory-check` measures a whole node.
+    /// No sum includes the heap of busy or HTTP connections, Adf, snapshots, lists of tubes, or
+    /// the requests that other nodes forward. `make memory-check` measures a whole node.
     #[test]
     fn the_sizes_add_up_for_every_memory_limit() {
         for mib in 128..=64 * 1_024 {

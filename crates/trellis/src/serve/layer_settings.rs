@@ -45,6 +45,8 @@ pub(super) fn node_settings(settings: &Settings) -> NodeSettings {
         body_bytes_max: settings.body_bytes_max,
         connections_max: settings.connections_max,
         body_pool_bytes: settings.sizes().body_pool_bytes,
+        remote_body_bytes: settings.sizes().remote_body_bytes,
+        remote_reply_bytes_max: settings.sizes().remote_reply_bytes_max,
         drain_timeout: settings.drain_timeout,
         max_downtime: settings.downtime_max,
         election_timeout_max: settings.election.1,

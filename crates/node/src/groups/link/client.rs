@@ -20,6 +20,7 @@ use trellis_rpc::{ChannelKind, pb};
 use trellis_types::GroupId;
 
 use super::{
+    bodies::BodyLimits,
     codec, older_shard,
     pool::{Link, SessionCallbacks},
 };
@@ -82,6 +83,7 @@ impl RemoteSession {
             request,
             disconnected: false,
             address: std::mem::take(&mut self.address),
+            body: None,
         });
     }
 }
@@ -96,6 +98,7 @@ impl Drop for RemoteSession {
             request: None,
             disconnected: self.disconnected,
             address: String::new(),
+            body: None,
         });
     }
 }
@@ -111,7 +114,7 @@ pub(crate) fn open(
     let opened = group.and_then(|group| try_open(data_plane, group, &on_event));
     let mut session = opened.unwrap_or_else(|| {
         on_event(GroupEvent::Ended(GroupSessionEnd::Unreachable));
-        let (link, _) = Link::new(None);
+        let (link, _) = Link::new(None, BodyLimits::default());
         RemoteSession::new(link, 0)
     });
     session.address = client
@@ -126,6 +129,7 @@ fn try_open(
     on_event: &EventCallback,
 ) -> Option<RemoteSession> {
     let peers = data_plane.0.peers()?;
+    let limits = body_limits(data_plane);
     let mut pool = data_plane.0.sharding.links.0.lock();
     let address = data_plane
         .0
@@ -139,7 +143,7 @@ fn try_open(
         let link = link.clone();
         return Some(RemoteSession::new(link, session));
     }
-    let (link, queued) = Link::new(Some(SessionCallbacks::default()));
+    let (link, queued) = Link::new(Some(SessionCallbacks::default()), limits);
     let session = link.add_session(on_event)?;
     pool.insert(address.to_owned(), link.clone());
     let task = LinkTask {
@@ -150,6 +154,18 @@ fn try_open(
     };
     tokio::spawn(task.run(peers, queued));
     Some(RemoteSession::new(link, session))
+}
+
+/// Returns the limits of a new link. The other groups get equal windows.
+fn body_limits(data_plane: &DataPlane) -> BodyLimits {
+    let settings = &data_plane.0.settings;
+    let table = data_plane.0.sharding.table();
+    let groups = table.map_or(0, |(_, table)| table.groups.len());
+    let other_groups = groups.saturating_sub(1).max(1);
+    BodyLimits {
+        window_bytes: (settings.remote_body_bytes / other_groups) as u64,
+        held_bytes_max: settings.remote_reply_bytes_max as u64,
+    }
 }
 
 /// The task that drives a link's stream.
@@ -179,6 +195,7 @@ impl LinkTask {
             }
             _ => GroupSessionEnd::Unreachable,
         };
+        self.link.bodies.close();
         let sessions = self.link.sessions.lock().take();
         self.remove_from_pool(sessions.is_some());
         for on_event in sessions
@@ -201,7 +218,8 @@ impl LinkTask {
             tokio::select! {
                 first = queued.recv() => {
                     let Some(first) = first else { return };
-                    if sender.send(next_batch(first, &mut queued)).is_err() {
+                    let batch = next_batch(first, &mut queued, self.link.bodies.limit());
+                    if sender.send(batch).is_err() {
                         return;
                     }
                 }
@@ -236,6 +254,7 @@ impl LinkTask {
 fn next_batch(
     first: pb::LinkRequest,
     queued: &mut mpsc::UnboundedReceiver<pb::LinkRequest>,
+    body_bytes_limit: u64,
 ) -> pb::LinkRequestBatch {
     let mut bytes = first.encoded_len();
     let mut messages = vec![first];
@@ -245,5 +264,8 @@ fn next_batch(
         bytes += next.encoded_len();
         messages.push(next);
     }
-    pb::LinkRequestBatch { requests: messages }
+    pb::LinkRequestBatch {
+        requests: messages,
+        body_bytes_limit: Some(body_bytes_limit),
+    }
 }

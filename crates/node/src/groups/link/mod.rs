@@ -4,9 +4,10 @@
 //! `server` are its two ends, `codec` is its format, and `pool` holds a node's outgoing links.
 //! `session` implements a group session, both behind a link and in the home group. `forward`
 //! carries HTTP API traffic, and `grpc` receives all incoming calls. All outgoing calls get their
-//! connection from `group_client`.
+//! connection from `group_client`. `bodies` limits the memory for the bodies in replies.
 
 mod backup;
+mod bodies;
 pub(super) mod client;
 mod codec;
 pub(super) mod forward;

@@ -8,7 +8,10 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use trellis_rpc::pb;
 
-use super::codec;
+use super::{
+    bodies::{BodyLimits, BodyReceiver},
+    codec,
+};
 use crate::{
     CloseReason,
     router::{EventCallback, GroupEvent, GroupSessionEnd},
@@ -22,6 +25,7 @@ pub(super) struct Link {
     pub(super) requests: mpsc::UnboundedSender<pb::LinkRequest>,
     /// `None` once the link has closed.
     pub(super) sessions: Mutex<Option<SessionCallbacks>>,
+    pub(super) bodies: Arc<BodyReceiver>,
 }
 
 #[derive(Default)]
@@ -34,10 +38,17 @@ pub(super) struct SessionCallbacks {
 impl Link {
     pub(super) fn new(
         sessions: Option<SessionCallbacks>,
+        limits: BodyLimits,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<pb::LinkRequest>) {
         let (requests, queued) = mpsc::unbounded_channel();
         let sessions = Mutex::new(sessions);
-        (Arc::new(Self { requests, sessions }), queued)
+        let bodies = BodyReceiver::new(limits, requests.clone());
+        let link = Self {
+            requests,
+            sessions,
+            bodies,
+        };
+        (Arc::new(link), queued)
     }
 
     pub(super) fn add_session(&self, on_event: &EventCallback) -> Option<u64> {
@@ -48,12 +59,12 @@ impl Link {
         Some(sessions.last_id)
     }
 
-    /// Closes the link if it has no sessions, and returns whether it is closed.
+    /// Closes the link if it has no sessions or bodies, and returns whether it is closed.
     pub(super) fn close_if_idle(&self) -> bool {
         let mut sessions = self.sessions.lock();
         let is_idle = sessions
             .as_ref()
-            .is_none_or(|sessions| sessions.by_id.is_empty());
+            .is_none_or(|sessions| sessions.by_id.is_empty() && !self.bodies.is_in_use());
         if is_idle {
             *sessions = None;
         }
@@ -63,14 +74,25 @@ impl Link {
     /// Delivers events to their sessions. Returns whether the remote node closed one with
     /// `Drained`, which means that new sessions should use another node.
     pub(super) fn dispatch(&self, batch: pb::LinkEventBatch) -> bool {
+        for fetched in batch.bodies {
+            self.bodies.on_fetched(fetched);
+        }
         let mut sessions = self.sessions.lock();
         let Some(sessions) = &mut *sessions else {
             return false;
         };
         let mut is_draining = false;
-        for pb::LinkEvent { session, event } in batch.events {
+        for pb::LinkEvent {
+            session,
+            event,
+            withheld,
+        } in batch.events
+        {
             let event = event.and_then(codec::decode_group_event);
-            let event = event.unwrap_or(GroupEvent::Ended(GroupSessionEnd::Lost));
+            let mut event = event.unwrap_or(GroupEvent::Ended(GroupSessionEnd::Lost));
+            if let GroupEvent::Replies(replies, _) = &mut event {
+                self.bodies.on_replies(replies, &withheld);
+            }
             is_draining |= matches!(
                 event,
                 GroupEvent::Ended(GroupSessionEnd::Closed(CloseReason::Drained))

@@ -20,9 +20,10 @@ use trellis_consensus::blocking;
 use trellis_rpc::pb;
 use trellis_wire::beanstalk::Request;
 
-use super::{client::BATCH_BYTES, codec, session::GroupSession};
+use super::{bodies::BodySender, client::BATCH_BYTES, codec, session::GroupSession};
 use crate::{
-    BodyPool, CloseReason, DataPlane, SessionReply, SessionRequest,
+    BodyPool, CloseReason, DataPlane, PinnedBody, SessionReply, SessionRequest,
+    groups::held_lists::HeldLists,
     router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd},
     session::{Phase, SessionTable},
 };
@@ -33,15 +34,26 @@ use crate::{
 /// seconds at the earliest, which makes five in total (ADR 0013).
 const GRACE_MS: u64 = 3_000;
 
-/// The ID of a session on this link, and one of its events.
-type SessionEvent = (u64, GroupEvent);
+/// The assumed size of an event or a reply, apart from its body or list.
+const ITEM_BYTES: usize = 16;
+
+/// An input to the stream of events.
+enum Outbound {
+    /// The ID of a session on this link, one of its events, and the lists in that event.
+    Event(u64, GroupEvent, HeldLists),
+    /// See [`BodySender::limit`].
+    BodyLimit(Option<u64>),
+    Body(pb::BodyRequest),
+}
 
 struct ServedSessions {
     data_plane: DataPlane,
-    events: mpsc::UnboundedSender<SessionEvent>,
+    events: mpsc::UnboundedSender<Outbound>,
     /// `None` marks a session that was refused or has ended. The other node has been notified, or
     /// soon will be.
     by_id: HashMap<u64, Option<GroupSession>>,
+    /// The latest [`Outbound::BodyLimit`].
+    body_limit: Option<u64>,
 }
 
 /// Serves a node's sessions until either side ends the stream.
@@ -60,14 +72,12 @@ pub(crate) fn serve(
         data_plane: data_plane.clone(),
         events,
         by_id: HashMap::new(),
+        body_limit: None,
     };
     tokio::spawn(async move {
         loop {
             match upstream.message().await {
-                Ok(Some(batch)) => batch
-                    .requests
-                    .into_iter()
-                    .for_each(|request| sessions.handle(request)),
+                Ok(Some(batch)) => sessions.handle_batch(batch),
                 Ok(None) => return,
                 Err(_) => {
                     sessions.data_plane.report_incident();
@@ -89,15 +99,30 @@ pub(crate) fn serve(
             }
         }
     });
-    let downstream = unfold(queued, |mut queued| async {
-        let downstream = next_batch(&mut queued).await?;
-        Some((Ok(downstream), queued))
+    let state = (queued, BodySender::default());
+    let downstream = unfold(state, |(mut queued, mut bodies)| async move {
+        let downstream = next_batch(&mut queued, &mut bodies).await?;
+        Some((Ok(downstream), (queued, bodies)))
     });
     Ok(downstream.boxed())
 }
 
 impl ServedSessions {
+    fn handle_batch(&mut self, batch: pb::LinkRequestBatch) {
+        if self.body_limit != batch.body_bytes_limit {
+            self.body_limit = batch.body_bytes_limit;
+            let _ = self.events.send(Outbound::BodyLimit(self.body_limit));
+        }
+        for request in batch.requests {
+            self.handle(request);
+        }
+    }
+
     fn handle(&mut self, message: pb::LinkRequest) {
+        if let Some(request) = message.body {
+            let _ = self.events.send(Outbound::Body(request));
+            return;
+        }
         // A message without a request closes the session.
         let Some(request) = message.request else {
             if let Some(Some(group_session)) = self.by_id.remove(&message.session)
@@ -107,7 +132,7 @@ impl ServedSessions {
             }
             return;
         };
-        let on_event = event_callback(&self.events, message.session);
+        let on_event = event_callback(&self.data_plane, &self.events, message.session);
         let group_session = match self.by_id.entry(message.session) {
             Entry::Occupied(occupied) => occupied.into_mut(),
             Entry::Vacant(vacant) => {
@@ -158,76 +183,124 @@ fn admit_puts(pool: &BodyPool, requests: &mut [SessionRequest]) {
 
 /// Returns the callback that queues a session's events, splitting long lists of replies. Send
 /// errors are ignored, because the inbound stream also reports that the peer is gone.
-fn event_callback(events: &mpsc::UnboundedSender<SessionEvent>, session: u64) -> EventCallback {
+fn event_callback(
+    data_plane: &DataPlane,
+    events: &mpsc::UnboundedSender<Outbound>,
+    session: u64,
+) -> EventCallback {
     let events = events.clone();
+    let list_bytes = data_plane.0.sharding.list_bytes.clone();
+    let list_bytes_max = data_plane.0.settings.remote_reply_bytes_max;
+    let send = move |mut event: GroupEvent| {
+        let mut lists = HeldLists::new(list_bytes.clone(), list_bytes_max);
+        if let GroupEvent::Replies(replies, _) = &mut event {
+            lists.admit(replies, true);
+        }
+        let _ = events.send(Outbound::Event(session, event, lists));
+    };
     Arc::new(move |event| match event {
         GroupEvent::Replies(replies, version) => {
             let (mut chunk, mut bytes) = (Vec::new(), 0);
             for reply in replies {
-                bytes += body_bytes(&reply);
+                bytes += reply_bytes(&reply);
                 chunk.push(reply);
                 if bytes >= BATCH_BYTES {
-                    let _ = events.send((
-                        session,
-                        GroupEvent::Replies(std::mem::take(&mut chunk), version),
-                    ));
+                    send(GroupEvent::Replies(std::mem::take(&mut chunk), version));
                     bytes = 0;
                 }
             }
             if !chunk.is_empty() {
-                let _ = events.send((session, GroupEvent::Replies(chunk, version)));
+                send(GroupEvent::Replies(chunk, version));
             }
         }
-        other => drop(events.send((session, other))),
+        other => send(other),
     })
 }
 
-/// Waits for an event and batches it with the others that are already queued.
+/// Waits for something to send, and batches it with whatever else is already queued.
 async fn next_batch(
-    queued: &mut mpsc::UnboundedReceiver<SessionEvent>,
+    queued: &mut mpsc::UnboundedReceiver<Outbound>,
+    bodies: &mut BodySender,
 ) -> Option<pb::LinkEventBatch> {
-    let first = queued.recv().await?;
-    let mut bytes = event_bytes(&first);
-    let mut events = vec![first];
-    while bytes < BATCH_BYTES
+    let mut batch = Batch::default();
+    while batch.bytes == 0 {
+        let next = queued.recv().await?;
+        batch.add(next, bodies);
+    }
+    while batch.bytes < BATCH_BYTES
         && let Ok(next) = queued.try_recv()
     {
-        bytes += event_bytes(&next);
-        events.push(next);
+        batch.add(next, bodies);
     }
-    if !events.iter().any(has_body_on_disk) {
-        return Some(encode(events));
+    if !batch.has_body_on_disk {
+        return Some(batch.encode());
     }
     // An error means that the process is shutting down.
-    blocking(move || Ok(encode(events))).await.ok()
+    blocking(move || Ok(batch.encode())).await.ok()
 }
 
-fn encode(events: Vec<SessionEvent>) -> pb::LinkEventBatch {
-    let messages = events.into_iter().map(|(session, event)| pb::LinkEvent {
-        session,
-        event: Some(codec::encode_group_event(event)),
-    });
-    pb::LinkEventBatch {
-        events: messages.collect(),
+/// The contents of one message, before their bodies are read.
+#[derive(Default)]
+struct Batch {
+    events: Vec<(u64, GroupEvent, Vec<pb::WithheldBody>)>,
+    fetched: Vec<(u64, Option<PinnedBody>)>,
+    bytes: usize,
+    has_body_on_disk: bool,
+}
+
+impl Batch {
+    fn add(&mut self, next: Outbound, bodies: &mut BodySender) {
+        match next {
+            Outbound::Event(session, mut event, mut lists) => {
+                lists.release();
+                let mut withheld = Vec::new();
+                if let GroupEvent::Replies(replies, _) = &mut event {
+                    withheld = bodies.withhold(replies);
+                    for reply in replies.iter() {
+                        self.bytes += reply_bytes(reply);
+                        self.has_body_on_disk |= reply.properties().body.is_some_and(is_on_disk);
+                    }
+                }
+                self.bytes += ITEM_BYTES;
+                self.events.push((session, event, withheld));
+            }
+            Outbound::BodyLimit(limit) => bodies.limit = limit,
+            Outbound::Body(request) => {
+                let body = bodies.take(request.id);
+                if request.is_wanted {
+                    self.bytes += ITEM_BYTES + body.as_ref().map_or(0, PinnedBody::bytes) as usize;
+                    self.has_body_on_disk |= body.as_ref().is_some_and(is_on_disk);
+                    self.fetched.push((request.id, body));
+                }
+            }
+        }
+    }
+
+    fn encode(self) -> pb::LinkEventBatch {
+        let events = self
+            .events
+            .into_iter()
+            .map(|(session, event, withheld)| pb::LinkEvent {
+                session,
+                event: Some(codec::encode_group_event(event)),
+                withheld,
+            });
+        let bodies = self.fetched.into_iter().map(|(id, body)| pb::FetchedBody {
+            id,
+            body: body.and_then(|body| body.read().ok()),
+        });
+        pb::LinkEventBatch {
+            events: events.collect(),
+            bodies: bodies.collect(),
+        }
     }
 }
 
-fn event_bytes((_, event): &SessionEvent) -> usize {
-    match event {
-        GroupEvent::Replies(replies, _) => replies.iter().map(body_bytes).sum(),
-        _ => 16,
-    }
-}
-
-fn body_bytes(reply: &SessionReply) -> usize {
+fn reply_bytes(reply: &SessionReply) -> usize {
     let body = reply.properties().body;
-    16 + body.map_or(0, |body| body.bytes() as usize)
+    ITEM_BYTES + reply.list_bytes() + body.map_or(0, |body| body.bytes() as usize)
 }
 
-fn has_body_on_disk((_, event): &SessionEvent) -> bool {
-    let GroupEvent::Replies(replies, _) = event else {
-        return false;
-    };
-    let mut bodies = replies.iter().filter_map(|reply| reply.properties().body);
-    bodies.any(|body| body.in_memory().is_none())
+fn is_on_disk(body: &PinnedBody) -> bool {
+    body.in_memory().is_none()
 }

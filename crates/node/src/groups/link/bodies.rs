@@ -1,0 +1,381 @@
+//! Flow control for the job bodies in the replies on a link (ADR 0039).
+//!
+//! The client end grants a window of bytes, and each batch of requests renews it. A body that fits
+//! is sent with its reply. Any other body is withheld: the server end keeps it pinned, and the
+//! frontend fetches it like a body on disk. The replies themselves never wait, so a client that
+//! does not read cannot block the link.
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use futures::{FutureExt as _, future::BoxFuture};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use trellis_consensus::BodySource;
+use trellis_rpc::pb;
+use trellis_types::limits;
+
+use crate::{PinnedBody, SessionReply};
+
+/// A body of up to this size is never withheld, because its pins would take as much memory.
+const ALWAYS_SENT_BYTES: u32 = 256;
+
+/// The server end's count of the bodies that it has sent, and the bodies that it withholds.
+#[derive(Default)]
+pub(super) struct BodySender {
+    /// The limit on `sent_bytes`. An older release sets none, and cannot fetch bodies.
+    pub(super) limit: Option<u64>,
+    sent_bytes: u64,
+    last_id: u64,
+    withheld: HashMap<u64, PinnedBody>,
+}
+
+impl BodySender {
+    /// Removes the bodies that do not fit into the window from `replies`, and describes them.
+    pub(super) fn withhold(&mut self, replies: &mut [SessionReply]) -> Vec<pb::WithheldBody> {
+        let mut withheld = Vec::new();
+        for (index, reply) in (0_u32..).zip(replies) {
+            let Some(body) = body_mut(reply) else {
+                continue;
+            };
+            let length = body.bytes();
+            let sent_bytes = self.sent_bytes + u64::from(length);
+            if length <= ALWAYS_SENT_BYTES || self.limit.is_none_or(|limit| sent_bytes <= limit) {
+                self.sent_bytes = sent_bytes;
+                continue;
+            }
+            self.last_id += 1;
+            let body = std::mem::replace(body, PinnedBody::from_bytes(Bytes::new()));
+            self.withheld.insert(self.last_id, body);
+            withheld.push(pb::WithheldBody {
+                reply: index,
+                id: self.last_id,
+                length,
+            });
+        }
+        withheld
+    }
+
+    pub(super) fn take(&mut self, id: u64) -> Option<PinnedBody> {
+        self.withheld.remove(&id)
+    }
+}
+
+/// The limits on the bodies that one link has received and that wait for their clients.
+#[derive(Clone, Copy, Default)]
+pub(super) struct BodyLimits {
+    pub(super) window_bytes: u64,
+    /// An older release ignores the window. Beyond this limit, its replies to peeks are discarded.
+    pub(super) held_bytes_max: u64,
+}
+
+/// The client end's count of the bodies that it holds, and its fetches in progress.
+pub(super) struct BodyReceiver {
+    limits: BodyLimits,
+    held_bytes: AtomicU64,
+    freed_bytes: AtomicU64,
+    requests: mpsc::UnboundedSender<pb::LinkRequest>,
+    /// `None` once the link has closed.
+    fetches: Mutex<Option<HashMap<u64, oneshot::Sender<Bytes>>>>,
+}
+
+impl BodyReceiver {
+    pub(super) fn new(
+        limits: BodyLimits,
+        requests: mpsc::UnboundedSender<pb::LinkRequest>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            limits,
+            held_bytes: AtomicU64::new(0),
+            freed_bytes: AtomicU64::new(0),
+            requests,
+            fetches: Mutex::new(Some(HashMap::new())),
+        })
+    }
+
+    /// Returns the value for [`BodySender::limit`].
+    pub(super) fn limit(&self) -> u64 {
+        self.freed_bytes.load(Ordering::Relaxed) + self.limits.window_bytes
+    }
+
+    /// Whether any reply still refers to a body of this link.
+    pub(super) fn is_in_use(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) > 1
+    }
+
+    /// Counts the bodies in `replies`, and gives each reply with a withheld body a handle to it.
+    pub(super) fn on_replies(
+        self: &Arc<Self>,
+        replies: &mut [SessionReply],
+        withheld: &[pb::WithheldBody],
+    ) {
+        let mut withheld = withheld.iter().peekable();
+        for (index, reply) in (0_u32..).zip(replies) {
+            let Some(missing) = withheld.next_if(|missing| missing.reply == index) else {
+                self.count_body(reply);
+                continue;
+            };
+            let source = RemoteBody {
+                receiver: Arc::clone(self),
+                id: Some(missing.id),
+            };
+            if let Some(body) = body_mut(reply) {
+                *body = PinnedBody::from_source(missing.length, source);
+            }
+        }
+    }
+
+    fn count_body(self: &Arc<Self>, reply: &mut SessionReply) {
+        let is_peek = matches!(reply, SessionReply::Found { .. });
+        let Some(body) = body_mut(reply) else {
+            return;
+        };
+        let Some(content) = body.in_memory() else {
+            return;
+        };
+        let length = body.bytes();
+        let held_bytes = self
+            .held_bytes
+            .fetch_add(u64::from(length), Ordering::Relaxed);
+        let is_excess = held_bytes > self.limits.held_bytes_max && length > ALWAYS_SENT_BYTES;
+        let source = ReceivedBody {
+            receiver: Arc::clone(self),
+            content: detach(content),
+            is_excess,
+        };
+        *body = PinnedBody::from_source(length, source);
+        if is_excess && is_peek {
+            *reply = SessionReply::OutOfMemory;
+        }
+    }
+
+    pub(super) fn on_fetched(&self, fetched: pb::FetchedBody) {
+        let waiter = self
+            .fetches
+            .lock()
+            .as_mut()
+            .and_then(|fetches| fetches.remove(&fetched.id));
+        if let Some(waiter) = waiter
+            && let Some(body) = fetched.body
+        {
+            // The client may have disconnected meanwhile.
+            let _ = waiter.send(detach(body));
+        }
+    }
+
+    /// Fails all present and future fetches.
+    pub(super) fn close(&self) {
+        *self.fetches.lock() = None;
+    }
+
+    fn request(&self, id: u64, is_wanted: bool) {
+        // If the link has closed, the other node has released the body already.
+        let _ = self.requests.send(pb::LinkRequest {
+            body: Some(pb::BodyRequest { id, is_wanted }),
+            ..pb::LinkRequest::default()
+        });
+    }
+}
+
+/// A body that arrived with its reply. It occupies the window until it is dropped.
+struct ReceivedBody {
+    receiver: Arc<BodyReceiver>,
+    content: Bytes,
+    /// The link's limits do not cover this body, so the frontend must count it.
+    is_excess: bool,
+}
+
+impl BodySource for ReceivedBody {
+    fn in_memory(&self) -> Option<Bytes> {
+        Some(self.content.clone())
+    }
+
+    fn holds_memory(&self) -> bool {
+        self.is_excess
+    }
+
+    fn read(&self) -> io::Result<Bytes> {
+        Ok(self.content.clone())
+    }
+}
+
+impl Drop for ReceivedBody {
+    fn drop(&mut self) {
+        let bytes = self.content.len() as u64;
+        self.receiver.held_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.receiver
+            .freed_bytes
+            .fetch_add(bytes, Ordering::Relaxed);
+    }
+}
+
+/// A handle to a withheld body. Dropping it releases the body on the other node.
+struct RemoteBody {
+    receiver: Arc<BodyReceiver>,
+    /// `None` once the body has been requested.
+    id: Option<u64>,
+}
+
+impl BodySource for RemoteBody {
+    fn in_memory(&self) -> Option<Bytes> {
+        None
+    }
+
+    fn read(&self) -> io::Result<Bytes> {
+        Err(io::Error::other(
+            "the body has not been fetched from its shard",
+        ))
+    }
+
+    fn is_remote(&self) -> bool {
+        true
+    }
+
+    fn download(&mut self) -> Option<BoxFuture<'static, io::Result<Bytes>>> {
+        let id = self.id.take()?;
+        let (waiter, fetched) = oneshot::channel::<Bytes>();
+        if let Some(fetches) = self.receiver.fetches.lock().as_mut() {
+            fetches.insert(id, waiter);
+        }
+        self.receiver.request(id, true);
+        Some(fetched.map(|body| body.map_err(io::Error::other)).boxed())
+    }
+}
+
+impl Drop for RemoteBody {
+    fn drop(&mut self) {
+        if let Some(id) = self.id {
+            self.receiver.request(id, false);
+        }
+    }
+}
+
+fn body_mut(reply: &mut SessionReply) -> Option<&mut PinnedBody> {
+    if let SessionReply::Reserved { body, .. } | SessionReply::Found { body, .. } = reply {
+        Some(body)
+    } else {
+        None
+    }
+}
+
+/// Copies a decoded body, which would otherwise keep its whole batch in memory. A large body makes
+/// up most of its batch, and is not copied.
+fn detach(body: Bytes) -> Bytes {
+    if body.len() > limits::ORDINARY_BODY_BYTES_MAX {
+        body
+    } else {
+        Bytes::copy_from_slice(&body)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trellis_types::JobId;
+
+    use super::*;
+
+    const BODY: &[u8] = &[7; 1_000];
+
+    /// Both ends of a link whose window holds two bodies.
+    struct Ends {
+        sender: BodySender,
+        receiver: Arc<BodyReceiver>,
+        requests: mpsc::UnboundedReceiver<pb::LinkRequest>,
+    }
+
+    impl Ends {
+        fn new() -> Self {
+            let (queue, requests) = mpsc::unbounded_channel();
+            let limits = BodyLimits {
+                window_bytes: 2_000,
+                held_bytes_max: 3_500,
+            };
+            Self {
+                sender: BodySender::default(),
+                receiver: BodyReceiver::new(limits, queue),
+                requests,
+            }
+        }
+
+        /// Returns the body of a peek, or `None` if the peek was refused.
+        fn peek(&mut self) -> Option<PinnedBody> {
+            let body = PinnedBody::from_bytes(Bytes::from_static(BODY));
+            let mut replies = [
+                SessionReply::Deleted,
+                SessionReply::Found {
+                    job: JobId(1),
+                    body,
+                },
+            ];
+            let withheld = self.sender.withhold(&mut replies);
+            self.receiver.on_replies(&mut replies, &withheld);
+            match replies {
+                [_, SessionReply::Found { body, .. }] => Some(body),
+                _ => None,
+            }
+        }
+
+        fn serve_requests(&mut self) {
+            self.sender.limit = Some(self.receiver.limit());
+            while let Ok(request) = self.requests.try_recv() {
+                let pb::BodyRequest { id, is_wanted } = request.body.expect("a request for a body");
+                let body = self.sender.take(id).expect("a withheld body").in_memory();
+                if is_wanted {
+                    self.receiver.on_fetched(pb::FetchedBody { id, body });
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn bodies_beyond_the_window_stay_until_they_are_fetched_or_dropped() {
+        let mut ends = Ends::new();
+        ends.serve_requests();
+        let bodies = [(); 4].map(|()| ends.peek().expect("a body"));
+        assert_eq!(
+            bodies.each_ref().map(PinnedBody::is_remote),
+            [false, false, true, true]
+        );
+        let [first, _second, wanted, unwanted] = bodies;
+        let fetching = wanted.into_local();
+        drop(unwanted);
+        drop(first);
+        ends.serve_requests();
+        let fetched = fetching.await.expect("the link is open");
+        assert_eq!(fetched.in_memory(), Some(Bytes::from_static(BODY)));
+        assert!(ends.sender.withheld.is_empty());
+
+        let bodies = [(); 2].map(|()| ends.peek().expect("a body"));
+        assert_eq!(bodies.each_ref().map(PinnedBody::is_remote), [false, true]);
+    }
+
+    #[tokio::test]
+    async fn fetches_fail_when_the_link_closes() {
+        let mut ends = Ends::new();
+        ends.sender.limit = Some(0);
+        let early = ends.peek().expect("a body").into_local();
+        let late = ends.peek().expect("a body");
+        assert!(ends.receiver.is_in_use());
+        ends.receiver.close();
+        assert!(early.await.is_err());
+        assert!(late.into_local().await.is_err());
+        assert!(!ends.receiver.is_in_use());
+    }
+
+    #[test]
+    fn without_a_window_no_body_is_withheld_and_excess_peeks_are_refused() {
+        let mut ends = Ends::new();
+        let bodies = [(); 4].map(|()| ends.peek().expect("a body"));
+        assert!(!bodies.iter().any(PinnedBody::is_remote));
+        assert!(ends.peek().is_none());
+        drop(bodies);
+        assert!(ends.peek().is_some());
+    }
+}
