@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use bytes::BytesMut;
-use trellis_node::{Permit, SessionReply};
+use trellis_node::{Permit, SessionReply, blocking};
 use trellis_types::limits;
 use trellis_wire::beanstalk::Reply;
 
@@ -66,8 +66,7 @@ pub(super) async fn fetch(
         .acquire()
         .await
         .map_err(io::Error::other)?;
-    let reading = tokio::task::spawn_blocking(move || read(replies).map(|chunks| (chunks, permit)));
-    reading.await.map_err(io::Error::other)?
+    blocking(move || read(replies).map(|chunks| (chunks, permit))).await
 }
 
 /// Returns `None` if all replies are for peeks, and they have waited for too long.

@@ -134,7 +134,9 @@ impl WriteBuffer {
     /// on disk. Encoded replies share a chunk, so they count by size. Otherwise every client in
     /// turn could use the node's whole pipeline limit for `stats`, and leave the replies unread.
     pub(crate) fn reply_count(&self) -> usize {
-        self.chunks.len() + self.allowance.count() / STATS_REPLY_BYTES
+        let encoded = self.allowance.count() / STATS_REPLY_BYTES;
+        // One long list or large body must not use up the pipelines of all other clients.
+        self.chunks.len() + encoded.min(limits::CONNECTION_PIPELINE_MAX)
     }
 
     /// Counts the bytes in memory that have no permit.
@@ -413,5 +415,31 @@ impl WriteBuffer {
         }
         self.fetching_bytes = Some(bytes);
         taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::UnixStream;
+
+    use super::*;
+    use crate::allowance::AllowancePool;
+
+    #[tokio::test]
+    async fn unread_statistics_count_as_up_to_one_full_pipeline() {
+        let (stream, _client) = UnixStream::pair().expect("a socket pair");
+        let allowance = AllowancePool::new(0, 0).allowance();
+        let mut buffer = WriteBuffer::new(Arc::new(Socket::Unix(stream)), allowance);
+        let full = limits::CONNECTION_PIPELINE_MAX;
+        for (replies, counted) in [(20, 20), (2 * full, full)] {
+            buffer.push_scratch(&mut BytesMut::zeroed(replies * STATS_REPLY_BYTES));
+            buffer.update_allowance();
+            // The chunk that they share counts too.
+            assert_eq!(buffer.reply_count(), counted + 1);
+
+            buffer.advance(replies * STATS_REPLY_BYTES);
+            buffer.update_allowance();
+            assert_eq!(buffer.reply_count(), 0);
+        }
     }
 }

@@ -12,12 +12,16 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
 use trellis_consensus::BodySource;
 use trellis_rpc::pb;
 use trellis_types::limits;
@@ -26,6 +30,13 @@ use crate::{PinnedBody, SessionReply};
 
 /// A body of up to this size is never withheld, because its pins would take as much memory.
 const ALWAYS_SENT_BYTES: u32 = 256;
+
+/// How long after an answered request the link's reservations are certain to exist. See
+/// `router::confirm`, which applies the same rule to replies.
+const TRUSTED_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// Receives a fetched body, or `None` if the other node cannot provide it.
+type FetchWaiter = oneshot::Sender<Option<Bytes>>;
 
 /// The server end's count of the bodies that it has sent, and the bodies that it withholds.
 #[derive(Default)]
@@ -63,6 +74,10 @@ impl BodySender {
         withheld
     }
 
+    pub(super) fn is_withholding(&self) -> bool {
+        !self.withheld.is_empty()
+    }
+
     pub(super) fn take(&mut self, id: u64) -> Option<PinnedBody> {
         self.withheld.remove(&id)
     }
@@ -83,7 +98,7 @@ pub(super) struct BodyReceiver {
     freed_bytes: AtomicU64,
     requests: mpsc::UnboundedSender<pb::LinkRequest>,
     /// `None` once the link has closed.
-    fetches: Mutex<Option<HashMap<u64, oneshot::Sender<Bytes>>>>,
+    fetches: Mutex<Option<HashMap<u64, FetchWaiter>>>,
 }
 
 impl BodyReceiver {
@@ -125,6 +140,7 @@ impl BodyReceiver {
             let source = RemoteBody {
                 receiver: Arc::clone(self),
                 id: Some(missing.id),
+                is_reserved: matches!(reply, SessionReply::Reserved { .. }),
             };
             if let Some(body) = body_mut(reply) {
                 *body = PinnedBody::from_source(missing.length, source);
@@ -162,17 +178,24 @@ impl BodyReceiver {
             .lock()
             .as_mut()
             .and_then(|fetches| fetches.remove(&fetched.id));
-        if let Some(waiter) = waiter
-            && let Some(body) = fetched.body
-        {
+        if let Some(waiter) = waiter {
             // The client may have disconnected meanwhile.
-            let _ = waiter.send(detach(body));
+            let _ = waiter.send(fetched.body.map(detach));
         }
     }
 
     /// Fails all present and future fetches.
     pub(super) fn close(&self) {
         *self.fetches.lock() = None;
+    }
+
+    fn fetch(&self, id: u64) -> oneshot::Receiver<Option<Bytes>> {
+        let (waiter, fetched) = oneshot::channel();
+        if let Some(fetches) = self.fetches.lock().as_mut() {
+            fetches.insert(id, waiter);
+        }
+        self.request(id, true);
+        fetched
     }
 
     fn request(&self, id: u64, is_wanted: bool) {
@@ -221,6 +244,7 @@ struct RemoteBody {
     receiver: Arc<BodyReceiver>,
     /// `None` once the body has been requested.
     id: Option<u64>,
+    is_reserved: bool,
 }
 
 impl BodySource for RemoteBody {
@@ -240,12 +264,23 @@ impl BodySource for RemoteBody {
 
     fn download(&mut self) -> Option<BoxFuture<'static, io::Result<Bytes>>> {
         let id = self.id.take()?;
-        let (waiter, fetched) = oneshot::channel::<Bytes>();
-        if let Some(fetches) = self.receiver.fetches.lock().as_mut() {
-            fetches.insert(id, waiter);
-        }
-        self.receiver.request(id, true);
-        Some(fetched.map(|body| body.map_err(io::Error::other)).boxed())
+        let is_reserved = self.is_reserved;
+        // This reference also keeps the link from being closed as idle.
+        let receiver = Arc::clone(&self.receiver);
+        let mut sent_at = Instant::now();
+        let fetched = receiver.fetch(id);
+        let download = async move {
+            let body = fetched.await.map_err(io::Error::other)?;
+            // If this node has stalled, the link may have broken since the body was sent, and
+            // another client may have the job. A repeated fetch returns no body, but a prompt
+            // answer proves that the link is intact.
+            while is_reserved && sent_at.elapsed() >= TRUSTED_AGE_MAX {
+                sent_at = Instant::now();
+                receiver.fetch(id).await.map_err(io::Error::other)?;
+            }
+            body.ok_or_else(|| io::Error::other("the other shard cannot read the body"))
+        };
+        Some(download.boxed())
     }
 }
 
@@ -326,7 +361,7 @@ mod tests {
             self.sender.limit = Some(self.receiver.limit());
             while let Ok(request) = self.requests.try_recv() {
                 let pb::BodyRequest { id, is_wanted } = request.body.expect("a request for a body");
-                let body = self.sender.take(id).expect("a withheld body").in_memory();
+                let body = self.sender.take(id).and_then(|body| body.in_memory());
                 if is_wanted {
                     self.receiver.on_fetched(pb::FetchedBody { id, body });
                 }
@@ -367,6 +402,32 @@ mod tests {
         assert!(early.await.is_err());
         assert!(late.into_local().await.is_err());
         assert!(!ends.receiver.is_in_use());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_reserved_body_is_delivered_only_if_the_link_still_answers() {
+        for is_intact in [true, false] {
+            let mut ends = Ends::new();
+            ends.sender.limit = Some(0);
+            let body = PinnedBody::from_bytes(Bytes::from_static(BODY));
+            let job = JobId(1);
+            let mut replies = [SessionReply::Reserved { job, body }];
+            let withheld = ends.sender.withhold(&mut replies);
+            ends.receiver.on_replies(&mut replies, &withheld);
+            let [SessionReply::Reserved { body, .. }] = replies else {
+                panic!("the reply keeps its kind");
+            };
+            let mut fetching = body.into_local().boxed();
+            ends.serve_requests();
+            tokio::time::advance(TRUSTED_AGE_MAX).await;
+            assert!(fetching.as_mut().now_or_never().is_none());
+            if is_intact {
+                ends.serve_requests();
+            } else {
+                ends.receiver.close();
+            }
+            assert_eq!(fetching.await.is_ok(), is_intact);
+        }
     }
 
     #[test]

@@ -22,7 +22,7 @@ use trellis_wire::beanstalk::Request;
 
 use super::{bodies::BodySender, client::BATCH_BYTES, codec, session::GroupSession};
 use crate::{
-    BodyPool, CloseReason, DataPlane, PinnedBody, SessionReply, SessionRequest,
+    BodyPool, CloseReason, DataPlane, DrainGuard, PinnedBody, SessionReply, SessionRequest,
     groups::held_lists::HeldLists,
     router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd},
     session::{Phase, SessionTable},
@@ -99,10 +99,15 @@ pub(crate) fn serve(
             }
         }
     });
-    let state = (queued, BodySender::default());
-    let downstream = unfold(state, |(mut queued, mut bodies)| async move {
-        let downstream = next_batch(&mut queued, &mut bodies).await?;
-        Some((Ok(downstream), (queued, bodies)))
+    let stream = EventStream {
+        data_plane: data_plane.clone(),
+        queued,
+        bodies: BodySender::default(),
+        drain_guard: None,
+    };
+    let downstream = unfold(stream, |mut stream| async move {
+        let batch = stream.next_batch().await?;
+        Some((Ok(batch), stream))
     });
     Ok(downstream.boxed())
 }
@@ -217,26 +222,43 @@ fn event_callback(
     })
 }
 
-/// Waits for something to send, and batches it with whatever else is already queued.
-async fn next_batch(
-    queued: &mut mpsc::UnboundedReceiver<Outbound>,
-    bodies: &mut BodySender,
-) -> Option<pb::LinkEventBatch> {
-    let mut batch = Batch::default();
-    while batch.bytes == 0 {
-        let next = queued.recv().await?;
-        batch.add(next, bodies);
+/// The sending half of a link.
+struct EventStream {
+    data_plane: DataPlane,
+    queued: mpsc::UnboundedReceiver<Outbound>,
+    bodies: BodySender,
+    /// Held while bodies are withheld. They outlive their sessions, so a drain would not see them.
+    drain_guard: Option<DrainGuard>,
+}
+
+impl EventStream {
+    /// Waits for something to send, and batches it with whatever else is already queued.
+    async fn next_batch(&mut self) -> Option<pb::LinkEventBatch> {
+        let mut batch = Batch::default();
+        while batch.bytes == 0 {
+            let next = self.queued.recv().await?;
+            self.add(&mut batch, next);
+        }
+        while batch.bytes < BATCH_BYTES
+            && let Ok(next) = self.queued.try_recv()
+        {
+            self.add(&mut batch, next);
+        }
+        if !batch.has_body_on_disk {
+            return Some(batch.encode());
+        }
+        // An error means that the process is shutting down.
+        blocking(move || Ok(batch.encode())).await.ok()
     }
-    while batch.bytes < BATCH_BYTES
-        && let Ok(next) = queued.try_recv()
-    {
-        batch.add(next, bodies);
+
+    fn add(&mut self, batch: &mut Batch, next: Outbound) {
+        batch.add(next, &mut self.bodies);
+        if !self.bodies.is_withholding() {
+            self.drain_guard = None;
+        } else if self.drain_guard.is_none() {
+            self.drain_guard = Some(self.data_plane.drain_guard());
+        }
     }
-    if !batch.has_body_on_disk {
-        return Some(batch.encode());
-    }
-    // An error means that the process is shutting down.
-    blocking(move || Ok(batch.encode())).await.ok()
 }
 
 /// The contents of one message, before their bodies are read.
