@@ -7,7 +7,7 @@ namespace Trellis;
 /** The values of the TRELLIS_* variables. Invalid ones do not throw, because workers must still start. */
 final class Settings
 {
-    private const API_PORT = 11303;
+    public const API_PORT = 11303;
 
     /** @var list<string> */
     public readonly array $urls;

@@ -34,12 +34,11 @@ final class CheckTest extends TestCase
         }
     }
 
-    public function testEachRefusalNamesItsFix(): void
+    public function testEachRefusalNamesItsFixOnce(): void
     {
         $cases = [
             ['settle', 401, 'no_token', 'TRELLIS_TOKEN'],
             ['settle', 400, 'malformed', 'Rename'],
-            ['settle', 503, 'unavailable', 'trellis status'],
             ['convert', 403, 'not_allowed', 'consume,convert'],
             ['convert', 404, 'route_not_found', 'Upgrade'],
             ['convert', 409, 'conversion_limit', 'TRELLIS_CONVERT_EXCLUDE'],
@@ -47,18 +46,44 @@ final class CheckTest extends TestCase
         foreach ($cases as [$action, $status, $code, $fix]) {
             $cluster = new FakeCluster();
             $cluster->refuse($action, $status, $code);
-            self::assertApiCheck("/^(PROBLEM .*$fix.*\n){3}exit 1/", $cluster);
+            $pattern = "~^PROBLEM .* high, low at http://a, http://b, http://c: HTTP $status.*$fix.*\nexit 1~";
+            self::assertApiCheck($pattern, $cluster, ['high', 'low']);
         }
     }
 
     public function testEveryUrlMustBeTrellisAndNothingIsConverted(): void
     {
         $cluster = new FakeCluster();
-        $cluster->frozen = ['http://b'];
-        self::assertApiCheck('/^ok .*\nPROBLEM .*\nnot checked +token .*\nok .*\nexit 1/', $cluster);
+        $cluster->answers['http://b'] = [200, '<html>'];
+        self::assertApiCheck('/^(ok .*\n){2}PROBLEM .*\nnot checked +token .*\nexit 1/', $cluster);
         self::assertSame([], preg_grep('/convert$/', $cluster->requests));
-        $cluster->answers['settle'] = [200, '<html>'];
+    }
+
+    public function testANodeThatIsDownIsAWarningWhileAnotherAnswers(): void
+    {
+        $cluster = new FakeCluster();
+        $cluster->frozen = ['http://a'];
+        $cluster->refuse('http://b', 503, 'unavailable');
+        self::assertApiCheck('/^ok .*\n(warning .*\nnot checked .*\n){2}exit 0/', $cluster);
+        self::assertApiCheck('~http://b: HTTP 503.*trellis status~', $cluster);
+        $cluster->frozen[] = 'http://c';
         self::assertApiCheck('/^(PROBLEM .*\nnot checked .*\n){3}exit 1/', $cluster);
+    }
+
+    public function testTheDefaultPortIsSuggestedForAnyOtherPort(): void
+    {
+        $cases = ['http://a' => 'is 11303', 'http://a:11300' => 'is 11303', 'http://a:11303' => 'TRELLIS_CA_FILE'];
+        $cluster = new FakeCluster();
+        $cluster->frozen = array_keys($cases);
+        foreach ($cases as $url => $ending) {
+            self::assertApiCheck("/^PROBLEM .*$ending\n/", $cluster, urls: $url);
+        }
+    }
+
+    public function testASpaceAroundAQueueNameIsPointedOut(): void
+    {
+        $pattern = '/^PROBLEM +queue +" low" .*space.*\n(ok .*\n){3}exit 1/';
+        self::assertApiCheck($pattern, new FakeCluster(), ['high', ' low']);
     }
 
     public function testATimeoutMustBeBelowTheTimeToRun(): void
@@ -70,10 +95,15 @@ final class CheckTest extends TestCase
         }
     }
 
-    private static function assertApiCheck(string $pattern, FakeCluster $cluster): void
-    {
-        self::assertPrints($pattern, function (Findings $findings) use ($cluster): void {
-            (new ApiCheck($findings, new Settings(FakeCluster::URLS), $cluster))->run(['mail']);
+    /** @param non-empty-list<string> $queues */
+    private static function assertApiCheck(
+        string $pattern,
+        FakeCluster $cluster,
+        array $queues = ['mail'],
+        string $urls = FakeCluster::URLS,
+    ): void {
+        self::assertPrints($pattern, function (Findings $findings) use ($cluster, $queues, $urls): void {
+            (new ApiCheck($findings, new Settings($urls), $cluster))->run($queues);
         });
     }
 

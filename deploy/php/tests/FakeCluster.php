@@ -18,7 +18,7 @@ final class FakeCluster extends Clock implements Http
     public array $frozen = [];
     /** @var list<string> */
     public array $requests = [];
-    /** @var array<string, array{int, string}> The status and body by the last segment of the path. */
+    /** @var array<string, array{int, string}> The status and body by URL, or by the last segment of the path. */
     public array $answers = [
         'convert' => [200, '{"converted": false}'],
         'report' => [204, ''],
@@ -48,6 +48,7 @@ final class FakeCluster extends Clock implements Http
             $this->now += $seconds;
             return Response::missing("$url: timed out");
         }
-        return Response::parse($url, ...$this->answers[basename(parse_url($path, PHP_URL_PATH))]);
+        $answer = $this->answers[$url] ?? $this->answers[basename(parse_url($path, PHP_URL_PATH))];
+        return Response::parse($url, ...$answer);
     }
 }
