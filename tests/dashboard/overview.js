@@ -52,8 +52,14 @@ function overviewTests(browserTest, nodes, beanstalkd) {
     await page.goto(nodes[0]);
     await page.locator('.verdict.good').waitFor();
     await page.locator('[data-label="median wait"]', { hasText: /\d m?s/ }).waitFor();
+    await page.locator('th', { hasText: 'Median wait jobs started' }).waitFor();
     await page.locator('.names tbody tr').first().getByText('Tall').waitFor();
     assert.doesNotMatch(await page.locator('main').innerText(), /dead|dropped|memory/i);
+    await page.getByText('sent in the last hour').waitFor();
+    queue.managed = false;
+    await page.getByText('sent last hour, without tubes').waitFor();
+    totals.failed_jobs = 2;
+    await page.locator('.verdict.neutral', { hasText: 'Still unresolved: 2 failed jobs.' }).waitFor();
     const json = { status: 503, code: 'no_majority', title: 'says the test' };
     await page.route(/needs_attention/, (route) => route.fulfill({ status: 503, json }));
     await page.locator('.verdict.neutral', { hasText: 'unknown' }).waitFor();
@@ -67,6 +73,27 @@ function overviewTests(browserTest, nodes, beanstalkd) {
     assert.ok(await page.getByLabel('Job name').isHidden());
     await page.getByRole('button', { name: 'Filters' }).click();
     await page.getByLabel('Job name').waitFor();
+  });
+
+  browserTest('the first page names the class of the failed jobs once', async (page) => {
+    await callApi('PUT', '/queues/y-failing', CONVERTED);
+    const messages = ['Fine', 'Broken'].map((name) => ({ body: JSON.parse(laravelJob(name, '1')) }));
+    await callApi('POST', '/queues/y-failing/messages', { messages });
+    // The failures are supplied, so that this queue does not need attention in later tests.
+    const scan = await callApi('GET', '/queues/y-failing/names');
+    const broken = scan.names.find((/** @type {{name: string}} */ job) => job.name.endsWith('Broken'));
+    broken.failed_jobs = 3;
+    const list = await callApi('GET', '/queues?prefix=y-failing');
+    const status = { code: 'failed_jobs', needs_attention: true, detail: 'Some failed.' };
+    list.queues[0].status = status;
+    await page.route('**/v1/queues?*', (route) => route.fulfill({ json: list }));
+    await page.route('**/y-failing/names', (route) => route.fulfill({ json: scan }));
+    await page.goto(nodes[0]);
+    const shows = (/** @type {string} */ text) =>
+      page.locator('.attention li', { hasText: `y-failing failed jobs ${text}` }).waitFor();
+    await shows(`Failed jobs include ${broken.name}. Some failed.`);
+    status.detail = `The jobs named ${broken.name} failed.`;
+    await shows(status.detail);
   });
 
   browserTest('a chart draws neither the time before the first activity nor the incomplete step', async (page) => {
@@ -108,6 +135,9 @@ function overviewTests(browserTest, nodes, beanstalkd) {
       await page.route('**/v1/queues?prefix=z-polled*', (route) => route.fulfill({ json: { ...list, queues } }));
       await cells.nth(1).waitFor();
       assert.deepEqual(await cells.allTextContents(), ['–', '2+']);
+      await page.getByText('counted. A dash means unknown. A + marks a lower bound.').waitFor();
+      queues.shift();
+      await page.getByText('counted. A + marks a lower bound.').waitFor();
     } finally {
       socket.destroy();
     }

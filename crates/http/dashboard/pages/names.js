@@ -8,7 +8,7 @@ import { Act, Fault, Moment } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { DASH, count, millis, span } from '../text.js';
-import { html, useState } from '../ui.js';
+import { html, useEffect, useState } from '../ui.js';
 import { Change } from './change.js';
 import { Resolve } from './resolve.js';
 import { listQueues } from './scan.js';
@@ -21,6 +21,8 @@ const REFRESH_MS = 30_000;
 
 /** The most queues that are scanned when the user asks for all. */
 const QUEUES_MAX = 200;
+
+const NO_NAME = '(no name)';
 
 /**
  * @typedef {object} Column
@@ -64,7 +66,7 @@ async function load(some, signal) {
   for (const queue of queues) {
     try {
       const scan = /** @type {Names} */ (await request('GET', at`/queues/${queue}/names`, { signal }));
-      const hasNames = scan.names.some(({ name }) => name !== '(no name)');
+      const hasNames = scan.names.some(({ name }) => name !== NO_NAME);
       if (hasNames) rows.push(...scan.names.map((job) => ({ ...job, queue, scan })));
     } catch (error) {
       // The tube has become empty, or its shard runs an earlier release.
@@ -74,8 +76,17 @@ async function load(some, signal) {
   return { rows, at: now(), scanned: queues.length, coversAll: !some && wanted.length === queues.length };
 }
 
-/** @param {{queues: string[], total?: number}} props `total` is the number of queues that `queues` were chosen from. */
-export function JobNames({ queues, total = 1 }) {
+/** Recent failures come first, because old ones do not explain a queue's status. @param {Row[]} rows */
+const withFailedJobs = (rows) =>
+  rows
+    .filter((row) => row.failed_jobs && row.name !== NO_NAME)
+    .sort((a, b) => failedAttemptsOfName(b) - failedAttemptsOfName(a));
+
+/**
+ * @param {{queues: string[], total?: number, setFailedNames?: (rows: Row[]) => void}} props `total`
+ * is the number of queues that `queues` were chosen from.
+ */
+export function JobNames({ queues, total = 1, setFailedNames }) {
   const [wantsAll, setWantsAll] = useState(false);
   // A change of `about` starts a new scan. It has only the number of queues, because the names in
   // `queues` can change every few seconds.
@@ -90,6 +101,7 @@ export function JobNames({ queues, total = 1 }) {
     again();
   };
   const rows = data?.rows ?? [];
+  useEffect(() => setFailedNames?.(withFailedJobs(rows)), [data]);
   const isPartial = data !== undefined && !data.coversAll && data.scanned < total;
   const isShown = rows.length > 0 || isPartial || wantsAll;
   return html`<${Fault} problem=${problem} again=${again} />

@@ -31,6 +31,7 @@ export function OverviewPage({ activity, cluster, isClusterStale, Names }) {
     'overview',
   );
   const attention = useAttention();
+  const [failedNames, setFailedNames] = useState(/** @type {import('./status.js').FailedName[]} */ ([]));
   const others = useScheduleConcerns();
   const queues = data ? chooseQueues(attention.data?.queues ?? [], data.queues) : [];
   const stats = useStats(queues);
@@ -45,19 +46,19 @@ export function OverviewPage({ activity, cluster, isClusterStale, Names }) {
     <${Fault} problem=${failure} again=${problem ? again : attention.again} />
     <${Missing} shards=${data?.silent_groups} />
     ${problem?.code === 'not_allowed' && html`<${ByName} />`}
-    <${Attention} data=${attention.data} nodes=${clusterConcerns(cluster)} others=${others}>
+    <${Attention} data=${attention.data} nodes=${clusterConcerns(cluster)} others=${others} failedNames=${failedNames}>
       <${Verdict} list=${attention.data && data} hasFailed=${Boolean(failure || downSince.value)} cluster=${isClusterStale ? undefined : cluster} />
     <//>
     ${totals?.sent === 0 && html`<${First} />`}
     ${
       totals &&
-      html`<${Tiles} totals=${totals} trend=${activity?.trend} mayHaveFailedJobs=${mayHaveFailedJobs} />
+      html`<${Tiles} totals=${totals} trend=${activity?.trend} mayHaveFailedJobs=${mayHaveFailedJobs} mayHaveTubes=${isPartial || queues.some((queue) => !queue.managed)} />
       <section aria-label="Queues">
         <${QueueTable} queues=${queues.map((queue) => ({ ...queue, wait: stats.get(queue.name)?.wait }))} />
         ${isPartial && html`<p class="pages"><small>These queues need attention or are longest. <a href=${to(['queues'])}>Show all ${count(totals.queues)}</a></small></p>`}
       </section>`
     }
-    <div>${Names && totals && activity && html`<${Names} queues=${notable} total=${totals.queues} />`}</div>
+    <div>${Names && totals && activity && html`<${Names} queues=${notable} total=${totals.queues} setFailedNames=${setFailedNames} />`}</div>
     <${Trend} activity=${activity} />`;
 }
 
@@ -114,15 +115,15 @@ function Verdict({ list, hasFailed, cluster }) {
   return box(caveats.length > 0 ? 'neutral' : 'good', title, [...caveats, ...scope].join(' '));
 }
 
-/** @param {{totals: import('../types.js').Totals, trend?: Queues, mayHaveFailedJobs: boolean}} props */
-function Tiles({ totals, trend, mayHaveFailedJobs }) {
+/** @param {{totals: import('../types.js').Totals, trend?: Queues, mayHaveFailedJobs: boolean, mayHaveTubes: boolean}} props */
+function Tiles({ totals, trend, mayHaveFailedJobs, mayHaveTubes }) {
   const { failed_jobs: failed, expired_failed_jobs: expired } = totals;
   const dead = totals.buried + (totals.ready_dead_letters ?? 0);
   const sent = trend?.series && !trend.silent_groups ? count(sum(trend.series, 'sent')) : DASH;
   return html`<ul class="tiles totals">
     <${Tile} label="ready now" value=${count(backlog(totals))} hint="Waiting for a worker" />
     <${Tile} label="in flight now" value=${count(totals.in_flight)} href=${to(['busy'])} hint="Being processed by workers" />
-    <${Tile} label="sent in the last hour" value=${sent} />
+    <${Tile} label=${mayHaveTubes ? 'sent last hour, without tubes' : 'sent in the last hour'} value=${sent} hint="Jobs sent to a plain tube are not counted, even if it is converted later" />
     ${(mayHaveFailedJobs || Boolean(failed)) && html`<${Tile} label="failed jobs, unresolved" value=${count(failed)} href=${to(['failed'])} tone=${failed ? 'bad' : ''} hint="Given up by their framework. Only queues with history count them." />`}
     ${Boolean(expired) && html`<${Tile} label="expired failed jobs" value=${count(expired)} href=${to(['failed'])} tone="bad" />`}
     ${dead > 0 && html`<${Tile} label="dead letters now" value=${count(dead)} href=${to(['search'], { state: 'dead' })} tone="warn" hint="Buried, or in a dead-letter queue" />`}

@@ -114,7 +114,7 @@ const COLUMNS = [
   },
   {
     label: 'Median wait',
-    period: 'last 5–10 min',
+    period: 'jobs started, last 5–10 min',
     value: (queue) => queue.wait?.p50_ms,
     text: (queue) => millis(queue.wait?.p50_ms),
     isNeeded: (queue) => queue.wait,
@@ -176,7 +176,16 @@ export function QueueTable({ queues, again }) {
     </thead>
     <tbody>${queues.map(row)}</tbody>
   </table></div>
-  ${queues.some((queue) => typeof queue.workers !== 'number') && html`<small>Not all workers could be counted. A dash means unknown, and + marks a lower bound.</small>`}`;
+  <${UncountedWorkers} queues=${queues} />`;
+}
+
+/** Explains only the marks that the column of workers shows. @param {{queues: Row[]}} props */
+function UncountedWorkers({ queues }) {
+  const uncounted = queues.filter((queue) => typeof queue.workers !== 'number');
+  if (uncounted.length === 0) return null;
+  return html`<small>Not all workers could be counted.
+    ${uncounted.some((queue) => !queue.workers_found) && ' A dash means unknown.'}
+    ${uncounted.some((queue) => queue.workers_found) && ' A + marks a lower bound.'}</small>`;
 }
 
 /** @param {{queue: Row, column: Column, isSteady: boolean}} props */

@@ -12,8 +12,10 @@ import { html } from '../ui.js';
 /** @typedef {import('../types.js').Status} Status */
 /** @typedef {import('../types.js').Summary} Summary */
 /** One line under "Needs attention". @typedef {{name: string, href: string, tag: string, tone: string, detail: string}} Concern */
+/** A job name that has unresolved failed jobs. @typedef {{queue: string, name: string}} FailedName */
 
 const SHOWN = 5;
+const NAMES_SHOWN = 2;
 
 /** The statuses in which work is being lost or is not getting done, the worst first. */
 const SEVERE = [
@@ -92,6 +94,20 @@ const rank = ({ status }) =>
 /** @param {{status?: Status}} queue */
 const isListedAsFlood = ({ status }) => status?.flooding_key !== undefined && !SEVERE.includes(status.code);
 
+/**
+ * Adds the names of a queue's failed jobs to its status, unless the status already has one.
+ * @param {Summary} queue
+ * @param {FailedName[]} failedNames
+ */
+function withFailedNames(queue, failedNames) {
+  const { status } = queue;
+  const names = failedNames.filter((job) => job.queue === queue.name).map((job) => job.name);
+  if (status?.code !== 'failed_jobs' || names.length === 0) return queue;
+  if (names.some((name) => status.detail.includes(` ${name} `))) return queue;
+  const detail = `Failed jobs include ${names.slice(0, NAMES_SHOWN).join(' and ')}. ${status.detail}`;
+  return { ...queue, status: { ...status, detail } };
+}
+
 /** @param {Summary} queue @returns {Concern[]} */
 function concernsOf({ name, status }) {
   if (!status) return [];
@@ -130,10 +146,10 @@ export function useAttention(prefix = '') {
 /**
  * Shows what needs attention, or else `children`. Each kind of concern has its own limit, so that
  * many failing queues cannot hide a node or a tenant.
- * @param {{data?: import('../types.js').Queues, name?: string, nodes?: Concern[], others?: Concern[], children?: unknown}} props
+ * @param {{data?: import('../types.js').Queues, name?: string, nodes?: Concern[], others?: Concern[], failedNames?: FailedName[], children?: unknown}} props
  */
-export function Attention({ data, name = '', nodes = [], others = [], children }) {
-  const all = (data?.queues ?? []).filter(hasName(name));
+export function Attention({ data, name = '', nodes = [], others = [], failedNames = [], children }) {
+  const all = (data?.queues ?? []).filter(hasName(name)).map((queue) => withFailedNames(queue, failedNames));
   const floods = all.filter(isListedAsFlood).flatMap(concernsOf);
   const [queues, more] = useShowMore(all.filter((queue) => !isListedAsFlood(queue)).flatMap(concernsOf), SHOWN);
   const [someOthers, moreOthers] = useShowMore([...floods, ...others], SHOWN);
