@@ -57,6 +57,8 @@ function overviewTests(browserTest, nodes, beanstalkd) {
     assert.doesNotMatch(await page.locator('main').innerText(), /dead|dropped|memory/i);
     await page.getByText('sent in the last hour').waitFor();
     queue.managed = false;
+    await page.locator('.totals').getByText('last hour').waitFor({ state: 'detached' });
+    totals.queues = 2;
     await page.getByText('sent last hour, without tubes').waitFor();
     totals.failed_jobs = 2;
     await page.locator('.verdict.neutral', { hasText: 'Still unresolved: 2 failed jobs.' }).waitFor();

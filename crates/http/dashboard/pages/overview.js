@@ -38,6 +38,7 @@ export function OverviewPage({ activity, cluster, isClusterStale, Names }) {
   const totals = data?.totals;
   const isPartial = queues.length < (totals?.queues ?? 0);
   const mayHaveFailedJobs = isPartial || [...stats.values()].some(({ queue }) => showsFailedJobs(queue));
+  const hasOnlyTubes = queues.length === totals?.queues && queues.every((queue) => !queue.managed);
   const notable = [...new Set([...(activity?.failing ?? []), ...queues].map(({ name }) => name))]
     .slice(0, QUEUES_SHOWN)
     .sort();
@@ -52,7 +53,7 @@ export function OverviewPage({ activity, cluster, isClusterStale, Names }) {
     ${totals?.sent === 0 && html`<${First} />`}
     ${
       totals &&
-      html`<${Tiles} totals=${totals} trend=${activity?.trend} mayHaveFailedJobs=${mayHaveFailedJobs} mayHaveTubes=${isPartial || queues.some((queue) => !queue.managed)} />
+      html`<${Tiles} totals=${totals} trend=${activity?.trend} mayHaveFailedJobs=${mayHaveFailedJobs} hasOnlyTubes=${hasOnlyTubes} mayHaveTubes=${isPartial || queues.some((queue) => !queue.managed)} />
       <section aria-label="Queues">
         <${QueueTable} queues=${queues.map((queue) => ({ ...queue, wait: stats.get(queue.name)?.wait }))} />
         ${isPartial && html`<p class="pages"><small>These queues need attention or are longest. <a href=${to(['queues'])}>Show all ${count(totals.queues)}</a></small></p>`}
@@ -115,15 +116,15 @@ function Verdict({ list, hasFailed, cluster }) {
   return box(caveats.length > 0 ? 'neutral' : 'good', title, [...caveats, ...scope].join(' '));
 }
 
-/** @param {{totals: import('../types.js').Totals, trend?: Queues, mayHaveFailedJobs: boolean, mayHaveTubes: boolean}} props */
-function Tiles({ totals, trend, mayHaveFailedJobs, mayHaveTubes }) {
+/** @param {{totals: import('../types.js').Totals, trend?: Queues, mayHaveFailedJobs: boolean, hasOnlyTubes: boolean, mayHaveTubes: boolean}} props */
+function Tiles({ totals, trend, mayHaveFailedJobs, hasOnlyTubes, mayHaveTubes }) {
   const { failed_jobs: failed, expired_failed_jobs: expired } = totals;
   const dead = totals.buried + (totals.ready_dead_letters ?? 0);
   const sent = trend?.series && !trend.silent_groups ? count(sum(trend.series, 'sent')) : DASH;
   return html`<ul class="tiles totals">
     <${Tile} label="ready now" value=${count(backlog(totals))} hint="Waiting for a worker" />
     <${Tile} label="in flight now" value=${count(totals.in_flight)} href=${to(['busy'])} hint="Being processed by workers" />
-    <${Tile} label=${mayHaveTubes ? 'sent last hour, without tubes' : 'sent in the last hour'} value=${sent} hint="Jobs sent to a plain tube are not counted, even if it is converted later" />
+    ${!hasOnlyTubes && html`<${Tile} label=${mayHaveTubes ? 'sent last hour, without tubes' : 'sent in the last hour'} value=${sent} hint="Jobs sent to a plain tube are not counted, even if it is converted later" />`}
     ${(mayHaveFailedJobs || Boolean(failed)) && html`<${Tile} label="failed jobs, unresolved" value=${count(failed)} href=${to(['failed'])} tone=${failed ? 'bad' : ''} hint="Given up by their framework. Only queues with history count them." />`}
     ${Boolean(expired) && html`<${Tile} label="expired failed jobs" value=${count(expired)} href=${to(['failed'])} tone="bad" />`}
     ${dead > 0 && html`<${Tile} label="dead letters now" value=${count(dead)} href=${to(['search'], { state: 'dead' })} tone="warn" hint="Buried, or in a dead-letter queue" />`}
