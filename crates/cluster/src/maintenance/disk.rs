@@ -94,10 +94,15 @@ pub(crate) struct DiskMonitor {
 impl DiskMonitor {
     /// Updates the monitor with every voter's disk space, which is `None` without a recent report.
     /// Returns whether the set of low voters changed.
+    ///
+    /// While puts are refused, every voter that has not recovered is low. For example, a leader
+    /// with 1 MiB above the threshold has no write budget. It would otherwise refuse all puts, and
+    /// so never become low, reclaim space or hand over.
     pub(crate) fn update(
         &mut self,
         threshold: DiskThreshold,
         voters: &[(NodeId, Option<DiskSpace>)],
+        are_puts_refused: bool,
     ) -> bool {
         let reported = || {
             voters
@@ -105,7 +110,9 @@ impl DiskMonitor {
                 .filter_map(|(id, space)| Some((*id, (*space)?)))
         };
         let low: BTreeSet<NodeId> = reported()
-            .filter(|(id, space)| threshold.is_low(*space, self.low.contains(id)))
+            .filter(|(id, space)| {
+                threshold.is_low(*space, are_puts_refused || self.low.contains(id))
+            })
             .map(|(id, _)| id)
             .collect();
         // A voter just above the threshold does not count as having space. Disks that fill at the
@@ -201,24 +208,35 @@ mod tests {
     #[test]
     fn a_low_voter_is_excluded_until_it_is_a_quarter_above_the_threshold() {
         let mut monitor = DiskMonitor::default();
-        assert!(!monitor.update(THRESHOLD, &voters([1_024, 9_000, 9_000])));
-        assert!(monitor.update(THRESHOLD, &voters([1_023, 9_000, 9_000])));
+        assert!(!monitor.update(THRESHOLD, &voters([1_024, 9_000, 9_000]), false));
+        assert!(monitor.update(THRESHOLD, &voters([1_023, 9_000, 9_000]), false));
         assert_eq!(monitor.low_voters(), &[NodeId(1)].into());
         assert!(monitor.should_exclude(NodeId(1)) && !monitor.refuses_puts());
-        assert!(!monitor.update(THRESHOLD, &voters([1_279, 9_000, 9_000])));
+        assert!(!monitor.update(THRESHOLD, &voters([1_279, 9_000, 9_000]), false));
         assert!(
             monitor.should_exclude(NodeId(1)),
             "being just above the threshold is not enough"
         );
-        assert!(monitor.update(THRESHOLD, &voters([1_280, 9_000, 9_000])));
+        assert!(monitor.update(THRESHOLD, &voters([1_280, 9_000, 9_000]), false));
         assert!(!monitor.should_exclude(NodeId(1)));
+    }
+
+    #[test]
+    fn a_voter_just_above_the_threshold_is_low_once_puts_are_refused() {
+        let mut monitor = DiskMonitor::default();
+        let voters = voters([1_025, 1_280, 9_000]);
+        assert!(!monitor.update(THRESHOLD, &voters, false));
+        assert!(monitor.update(THRESHOLD, &voters, true));
+        assert_eq!(monitor.low_voters(), &[NodeId(1)].into());
+        assert!(monitor.should_exclude(NodeId(1)) && !monitor.refuses_puts());
+        assert!(!monitor.update(THRESHOLD, &voters, false), "it stays low");
     }
 
     #[test]
     fn puts_are_refused_when_no_majority_has_space() {
         let evaluate = |free| {
             let mut monitor = DiskMonitor::default();
-            monitor.update(THRESHOLD, &voters(free));
+            monitor.update(THRESHOLD, &voters(free), false);
             let excluded = (1..=3).map(NodeId).filter(|id| monitor.should_exclude(*id));
             (monitor.refuses_puts(), excluded.count())
         };

@@ -203,7 +203,8 @@ impl Maintenance {
             .iter()
             .map(|(id, row)| (*id, row.as_ref().map(|(report, _)| report.disk)))
             .collect();
-        if disk_monitor.update(threshold, &voters) {
+        let are_puts_refused = consensus.with_machine(|machine| machine.server().puts_refused);
+        if disk_monitor.update(threshold, &voters, are_puts_refused) {
             let name = |id: &NodeId| Some((*id, membership.members.get(id)?.name.clone()));
             let low_voters: BTreeMap<_, _> =
                 disk_monitor.low_voters().iter().filter_map(name).collect();
@@ -246,7 +247,7 @@ impl Maintenance {
             .get(local_id)
             .map(|(report, _)| report)
             .unwrap_or_default();
-        self.low_on_disk = threshold.is_low(own_report.disk, self.low_on_disk);
+        self.low_on_disk = threshold.is_low(own_report.disk, are_puts_refused || self.low_on_disk);
         let grace = self.low_disk_periods.get(&local_id).map(|period| {
             // A purge lowers the count of accepted bytes, but must not reopen a grace period that
             // has ended.
@@ -306,7 +307,6 @@ impl Maintenance {
                 data_plane.set_disk_quota(bytes);
             }
         };
-        let current = consensus.with_machine(|machine| machine.server().puts_refused);
         if !all_could_report {
             // This node is a follower or a new leader, so it cannot set the "puts refused" flag
             // yet. It still sets a disk quota, which applies as soon as it leads. Unless puts are
@@ -321,7 +321,7 @@ impl Maintenance {
             } else {
                 majority_budget.min(own_budget)
             };
-            set_disk_quota(if current { 0 } else { quota.max(1) });
+            set_disk_quota(if are_puts_refused { 0 } else { quota.max(1) });
             return;
         }
         // The leader stores every entry that it proposes, so its own budget also applies until it
@@ -329,7 +329,7 @@ impl Maintenance {
         let budget = majority_budget.min(own_budget);
         set_disk_quota(budget);
         let wanted = disk_monitor.refuses_puts() || budget == 0;
-        if wanted != current {
+        if wanted != are_puts_refused {
             info!(
                 wanted,
                 "changing whether puts are refused for lack of disk space"
