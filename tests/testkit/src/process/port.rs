@@ -8,6 +8,7 @@ use std::{
     collections::VecDeque,
     fs, io,
     net::{Ipv4Addr, TcpListener},
+    ops::Range,
     process,
     sync::{Mutex, PoisonError},
 };
@@ -18,6 +19,11 @@ use crate::reservation::ResourceLock;
 /// one before the server binds it.
 const FIRST_PORT: u16 = 20_000;
 const LAST_PORT: u16 = 32_000;
+
+/// The data directories in `tests/folders` record these ports, and a node that opens one contacts
+/// them. If another test served the restored backup of the same cluster there, that node would
+/// rightly stop, because its cluster has been replaced.
+const ARCHIVED_PORTS: Range<u16> = 23_990..24_020;
 
 /// Ports are reserved in blocks of this size, enough for three nodes.
 const BLOCK_SIZE: u16 = 30;
@@ -69,6 +75,9 @@ fn reserve_blocks(blocks: u16) -> io::Result<u16> {
 /// Returns `None` if one of the ports is reserved or in use.
 fn try_reserve(base: u16, blocks: u16) -> io::Result<Option<Vec<ResourceLock>>> {
     let mut ports = base..base + blocks * BLOCK_SIZE;
+    if ports.clone().any(|port| ARCHIVED_PORTS.contains(&port)) {
+        return Ok(None);
+    }
     let reservations: Option<Vec<_>> = ports
         .clone()
         .step_by(BLOCK_SIZE.into())
@@ -135,6 +144,14 @@ mod tests {
                 try_reserve(first, 1).expect("a socket").is_none(),
                 "{first}"
             );
+        }
+    }
+
+    #[test]
+    fn the_ports_of_archived_clusters_are_never_reserved() {
+        let first = ARCHIVED_PORTS.start;
+        for (base, blocks) in [(first, 1), (first - BLOCK_SIZE, 2)] {
+            assert!(try_reserve(base, blocks).expect("a socket").is_none());
         }
     }
 
