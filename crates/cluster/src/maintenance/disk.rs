@@ -19,6 +19,10 @@ use std::{collections::BTreeSet, time::Duration};
 pub use trellis_types::DiskSpace;
 use trellis_types::NodeId;
 
+/// With less free space than this above the threshold, the [`write_budget`] may be too small for a
+/// single put. It covers an entry of 8 MiB, and the error of 1 MiB in the count of accepted bytes.
+const HEADROOM_BYTES_MIN: u64 = 32 * 1024 * 1024;
+
 /// The free space below which a node is low on disk space. The smaller of the two values applies.
 /// The remaining space is a reserve for deletes, snapshots and compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +70,11 @@ impl DiskThreshold {
         space.total != 0 && space.free < bound
     }
 
+    /// Whether the free space is so close to the threshold, or below it, that no put may fit.
+    pub(crate) fn lacks_headroom(self, space: DiskSpace) -> bool {
+        self.headroom(space) < HEADROOM_BYTES_MIN
+    }
+
     /// Whether the free space is below four times the threshold, so that it should be measured more
     /// often.
     pub(crate) fn is_nearly_low(self, space: DiskSpace) -> bool {
@@ -95,9 +104,11 @@ impl DiskMonitor {
     /// Updates the monitor with every voter's disk space, which is `None` without a recent report.
     /// Returns whether the set of low voters changed.
     ///
-    /// While puts are refused, every voter that has not recovered is low. For example, a leader
+    /// While puts are refused, a voter that lacks headroom is also low. For example, a leader
     /// with 1 MiB above the threshold has no write budget. It would otherwise refuse all puts, and
-    /// so never become low, reclaim space or hand over.
+    /// so never become low, reclaim space or hand over. A voter with 200 MiB above the threshold
+    /// does not become low, because one brief refusal would then exclude it or stop all puts until
+    /// space is freed.
     pub(crate) fn update(
         &mut self,
         threshold: DiskThreshold,
@@ -111,7 +122,8 @@ impl DiskMonitor {
         };
         let low: BTreeSet<NodeId> = reported()
             .filter(|(id, space)| {
-                threshold.is_low(*space, are_puts_refused || self.low.contains(id))
+                let blocks_puts = are_puts_refused && threshold.lacks_headroom(*space);
+                threshold.is_low(*space, blocks_puts || self.low.contains(id))
             })
             .map(|(id, _)| id)
             .collect();
@@ -230,6 +242,24 @@ mod tests {
         assert_eq!(monitor.low_voters(), &[NodeId(1)].into());
         assert!(monitor.should_exclude(NodeId(1)) && !monitor.refuses_puts());
         assert!(!monitor.update(THRESHOLD, &voters, false), "it stays low");
+    }
+
+    #[test]
+    fn a_brief_refusal_does_not_affect_voters_with_headroom() {
+        for free in [[1_056, 9_000, 9_000], [1_200, 1_200, 1_200]] {
+            let mut monitor = DiskMonitor::default();
+            assert!(!monitor.update(THRESHOLD, &voters(free), true), "{free:?}");
+            assert!(!monitor.should_exclude(NodeId(1)) && !monitor.refuses_puts());
+        }
+    }
+
+    #[test]
+    fn a_voter_is_not_excluded_after_the_shortage_of_another() {
+        let mut monitor = DiskMonitor::default();
+        monitor.update(THRESHOLD, &voters([1_000, 1_200, 9_000]), true);
+        assert!(monitor.refuses_puts());
+        monitor.update(THRESHOLD, &voters([9_000, 1_200, 9_000]), true);
+        assert!(monitor.low_voters().is_empty() && !monitor.refuses_puts());
     }
 
     #[test]

@@ -95,7 +95,7 @@ struct Maintenance {
     disk_monitor: DiskMonitor,
     /// The most recently started compaction, which may still be running.
     compaction: Option<JoinHandle<()>>,
-    /// Whether this node is low on disk space.
+    /// Whether this node has so little disk space that it reclaims what it can.
     low_on_disk: bool,
     /// The voters that are low on disk space while a majority has space.
     low_disk_periods: BTreeMap<NodeId, LowDiskPeriod>,
@@ -247,7 +247,12 @@ impl Maintenance {
             .get(local_id)
             .map(|(report, _)| report)
             .unwrap_or_default();
-        self.low_on_disk = threshold.is_low(own_report.disk, are_puts_refused || self.low_on_disk);
+        // If no majority has space, any node that reaches 1.25 times the threshold may complete
+        // one, so this node reclaims space even if the monitor does not count it as low.
+        let must_recover = self.low_on_disk
+            || disk_monitor.refuses_puts()
+            || (are_puts_refused && threshold.lacks_headroom(own_report.disk));
+        self.low_on_disk = threshold.is_low(own_report.disk, must_recover);
         let grace = self.low_disk_periods.get(&local_id).map(|period| {
             // A purge lowers the count of accepted bytes, but must not reopen a grace period that
             // has ended.
