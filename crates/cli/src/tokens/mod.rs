@@ -25,7 +25,7 @@ pub fn create(token: NewToken, common: &CommonArgs) -> Result<(), Failure> {
             "the cluster stores this access key, which is valid only for SQS requests"
         }
         _ => {
-            "the cluster stores this token, which is valid for the HTTP API; the admin port needs one from --file"
+            "the cluster stores this token, which is valid only for the HTTP API; to create a token for the admin port, add --file with the path of the nodes' access file (the admin_access setting)"
         }
     };
     let response = common.connect()?.call(&CreateToken::request((), token))?;
