@@ -42,24 +42,30 @@ if [ ! -x "$program" ]; then
             \( -path 'deps/*' ! -name '*.rlib' ! -name '*.rmeta' ! -name '*.so' ! -name '*.d' \) -o -type f -print0 |
             tar -c --null -T - | tar -x -C "$target/debug")
     fi
-    # Built for a test, of which nothing is needed but its name, dependencies have the features that the tests have
-    # compiled them with.
-    echo '//! Empty.' >"$source/crates/trellis/tests/options.rs"
+    # The dependencies must get the features with which the tests have compiled them.
+    if [ -d "$source/tests/features" ]; then
+        set -- build --package trellis --bin trellis
+    else
+        echo '//! Empty.' >"$source/crates/trellis/tests/options.rs"
+        set -- test --workspace --no-run --test options
+    fi
     # With today's profiles, which end the manifest, the copied dependencies are up to date.
     sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
     sed -n '/^\[profile\./,$p' Cargo.toml >>"$source/Cargo.toml"
-    # The checker is compiled only because that test could use it.
+    # The checker is compiled only because the empty test could use it.
     sed -i '/^\[profile\.dev\.package\]$/a trellis-checker.opt-level = 0' "$source/Cargo.toml"
     # Releases up to 0.3.0 have a prerelease of openraft, whose debug assertions fail during a purge.
     printf '[profile.dev.package.openraft]\ndebug = 0\ndebug-assertions = false\n' >>"$source/Cargo.toml"
-    # Releases up to 0.2.0 do not find the cached RocksDB by themselves.
-    version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/.*+\(.*\)"$/\1/p;}' "$source/Cargo.lock")
-    export ROCKSDB_COMPILE=1
-    for library in "$BUILD_CACHE/rocksdb/$version"/*/librocksdb.*; do
-        [ ! -e "$library" ] || export ROCKSDB_COMPILE=0 ROCKSDB_LIB_DIR="${library%/*}"
-    done
-    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_TARGET_DIR=$target sh tests/scripts/cargo.sh test --manifest-path "$source/Cargo.toml" --locked \
-        --workspace --no-run --test options >&2
+    # A release with another build script may not find the cached RocksDB. These variables make Cargo rebuild the bindings.
+    if ! git diff --quiet "$commit" -- crates/store/build; then
+        version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/.*+\(.*\)"$/\1/p;}' "$source/Cargo.lock")
+        export ROCKSDB_COMPILE=1
+        for library in "$BUILD_CACHE/rocksdb/$version"/*/librocksdb.*; do
+            [ ! -e "$library" ] || export ROCKSDB_COMPILE=0 ROCKSDB_LIB_DIR="${library%/*}"
+        done
+    fi
+    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_TARGET_DIR=$target sh tests/scripts/cargo.sh "$@" \
+        --manifest-path "$source/Cargo.toml" --locked >&2
     # Whoever sees the file sees all of it.
     strip -o "$program.$$" "$target/debug/trellis"
     mv "$program.$$" "$program"
