@@ -41,7 +41,7 @@ Build and run
 
 Develop
   quick            Check formatting and conventions, and run the in-process tests of some crates (CRATES="$(CRATES)")
-  test             Run the in-process tests, some simulation seeds, and a process test of each frontend and of failover
+  test             Run most in-process tests, some simulation seeds, and a process test of each frontend and of failover
                    (TIERS="main long" runs several tiers)
   test-long        Run the other process tests and simulation seeds that need no root, Git history or other languages
   test-compat      Test with client libraries, SQS SDKs, a browser, nginx and the examples of the manual
@@ -62,7 +62,7 @@ Develop
 Longer tests (they share one optimized server; PROFILE=release tests the shipped build instead)
   nightly          Run test-nightly, model, sim, chaos, disks, new-seeds, soak, memory-check, tolerance-check, api-check,
                    sqs-check and seeded-bugs; about 4 hours, needs root
-  test-nightly     Test with older releases and current frameworks, and test the benchmarks; needs root and micromamba
+  test-nightly     Test older releases, current frameworks, the benchmarks and slow variants; needs root and micromamba
   new-seeds        Run sim, model walks, disks and 10 minutes of chaos with seeds that depend on the commit and the date;
                    needs root (FIRST_SEED=n repeats a run)
   k8s-check        Test the chart on Kubernetes under load and faults (IMAGE=registry/trellis:tag)
@@ -134,7 +134,7 @@ TOOLS_long = test
 TOOLS_compat = clients
 TOOLS_upgrade = test
 TOOLS_faults = faults
-TOOLS_nightly = frameworks
+TOOLS_nightly = frameworks faults
 
 test:
 	@$(INSTALL) nextest $(foreach tier,$(TIERS),$(TOOLS_$(tier)))

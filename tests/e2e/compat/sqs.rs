@@ -4,33 +4,30 @@ use std::process::{Command, Stdio};
 
 use trellis_testkit::{process::trellis_binary, repository_path};
 
+/// Some tests are repeated with the roles of two shards or nodes exchanged. Only `make sqs-check`
+/// runs those repetitions.
 #[test]
 fn the_python_suite_passes_over_json() {
-    run_suite("json", &[]);
+    let selection = "not (from-1-to-0 or hide_no_message[follower] or are_not_missing[1])";
+    run_suite("json", &["-k", selection]);
 }
 
-/// These files send every action. The others test what happens after a request has been decoded,
-/// so only `make sqs-check` repeats them over this protocol.
+/// The protocols differ only in their encoding, so only `make sqs-check` repeats the other files
+/// over this one.
 #[test]
-fn every_action_works_over_the_query_protocol() {
-    let files = [
-        "test_query.py",
-        "test_queues.py",
-        "test_messages.py",
-        "test_fifo.py",
-        "test_moves.py",
-    ];
+fn queues_and_messages_work_over_the_query_protocol() {
+    let files = ["test_query.py", "test_queues.py", "test_messages.py"];
     run_suite("query", &files);
 }
 
-fn run_suite(protocol: &str, files: &[&str]) {
+fn run_suite(protocol: &str, pytest_args: &[&str]) {
     // The suite's output is not captured here, so that it is shown even if the test runner kills a
     // hung suite.
     let status = Command::new("sh")
         .arg(repository_path("tests/sqs/run.sh"))
         .arg(trellis_binary().expect("the binary was built"))
         .arg("--verbose")
-        .args(files)
+        .args(pytest_args)
         .env("SQS_PROTOCOL", protocol)
         .stdin(Stdio::null())
         .status()

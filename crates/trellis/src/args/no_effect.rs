@@ -400,7 +400,17 @@ fn no_variant_of_a_dry_run_changes_anything() {
 }
 
 #[test]
+fn a_refused_command_changes_nothing() {
+    check_refusals(|line, _| BTreeSet::from([line.to_owned()]));
+}
+
+#[test]
 fn no_variant_of_a_refused_command_changes_anything() {
+    check_refusals(variants);
+}
+
+/// Runs the command lines that `expand` derives from each entry of [`REFUSALS`].
+fn check_refusals(expand: fn(&str, &Command) -> BTreeSet<String>) {
     let fixture = Fixture::new();
     let before = fixture.state();
     for (name, command) in commands(&Cli::command(), "") {
@@ -419,7 +429,7 @@ fn no_variant_of_a_refused_command_changes_anything() {
         for (line, cause) in lines {
             let error = String::from_utf8_lossy(&fixture.run(line).stderr).into_owned();
             assert!(error.contains(cause), "{line}: {error}");
-            for variant in variants(line, &command) {
+            for variant in expand(line, &command) {
                 let output = fixture.run(&variant);
                 assert!(!output.status.success(), "{variant}: {output:?}");
                 assert_eq!(fixture.state(), before, "{variant}");

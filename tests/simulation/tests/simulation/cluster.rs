@@ -148,7 +148,9 @@ fn seed_4_narrows_a_followers_link_and_repeats_its_history_byte_for_byte() {
 
 #[test]
 fn seed_5_overlaps_faults() {
-    Run::passing(5).assert_judged_a_schedule();
+    let run = Run::passing(5);
+    run.assert_judged_a_schedule();
+    run.assert_had(LARGE_PACKETS_LOST);
 }
 
 #[test]
