@@ -9,7 +9,8 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep_until, timeout};
+use trellis_consensus::time;
 use trellis_rpc::{Reachability, pb};
 use trellis_types::{NodeId, manual_link};
 
@@ -83,7 +84,7 @@ async fn identify(context: &ClusterContext, address: &str) -> Result<(), String>
 /// member is live. Never returns.
 pub(crate) async fn watch_for_siblings(context: Arc<ClusterContext>) {
     loop {
-        sleep(PROBE_INTERVAL).await;
+        sleep_until(time::next_tick(PROBE_INTERVAL)).await;
         // A node that joins learns of the ancestors only when it has received the state.
         if context.ancestors().is_empty() {
             continue;

@@ -149,6 +149,9 @@ fn execute_reads(
     mut reads: Vec<PendingRead>,
     timestamp: Timestamp,
 ) {
+    if reads.is_empty() {
+        return;
+    }
     submit_ready_polls(context, running, &mut reads);
     rights_checks::check_jobs(context, running, &mut reads);
     reads.retain(|pending| {
@@ -165,7 +168,7 @@ fn execute_reads(
         false
     });
     let mut member_queries: BTreeMap<MemberQuery, Vec<PendingRead>> = BTreeMap::new();
-    let mut other_reads = Vec::new();
+    let mut other_reads = Vec::with_capacity(reads.len());
     for pending in reads {
         match MemberQuery::of(&pending.query) {
             Some(query) => member_queries.entry(query).or_default().push(pending),

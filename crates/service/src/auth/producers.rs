@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::yield_now,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 use trellis_api::{
     Operation as _, Problem, RawRequest,
@@ -14,7 +14,7 @@ use trellis_api::{
     routes::ListTokens,
     tokens::{Access, Token},
 };
-use trellis_node::DataPlane;
+use trellis_node::{DataPlane, time};
 
 use super::{
     access::Caller,
@@ -48,13 +48,13 @@ pub async fn maintain_shares(
         loop {
             replicated.refresh(&service, &data_plane).await;
             data_plane.set_producers(&producers(&replicated.producers, file.as_ref()));
-            sleep(INTERVAL).await;
+            sleep_until(time::next_tick(INTERVAL)).await;
         }
     };
     let count = async {
         loop {
             data_plane.count_storage().await;
-            sleep(INTERVAL).await;
+            sleep_until(time::next_tick(INTERVAL)).await;
         }
     };
     tokio::select! {
