@@ -34,7 +34,8 @@ enum NodeStreams<Request, Reply> {
 
 struct CallStream<Request, Reply> {
     requests: mpsc::Sender<Request>,
-    replies: Streaming<Reply>,
+    /// Boxed, because every call moves the stream several times.
+    replies: Box<Streaming<Reply>>,
     opened_at: Instant,
 }
 
@@ -74,7 +75,7 @@ impl<Request: Clone, Reply> StreamedCalls<Request, Reply> {
         // The channel is empty and open, so this cannot fail.
         let _ = requests.try_send(request.clone());
         let replies = match open(ReceiverStream::new(receiver)).await {
-            Ok(replies) => replies.into_inner(),
+            Ok(replies) => Box::new(replies.into_inner()),
             Err(status) if status.code() == Code::Unimplemented => {
                 let unary_until = NodeStreams::UnaryUntil(opened_at + UNARY_PERIOD);
                 self.0.lock().insert(node, unary_until);

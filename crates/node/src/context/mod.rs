@@ -430,6 +430,9 @@ fn session_id_lookup(context: &NodeContext) -> Option<impl Fn(&PendingRead) -> S
 /// by disconnecting (design 6.4).
 pub(crate) async fn wait_for_closing_sessions(context: &NodeContext, running: &RunningParts) {
     let mut closing = context.with_sessions(|sessions| sessions.sessions_pending_close());
+    if closing.is_empty() {
+        return;
+    }
     let mut applied = running.consensus.applied();
     let released = async {
         loop {
