@@ -231,7 +231,12 @@ pub fn format_health(body: &Value) -> String {
         format!("not ready: {}\n", reasons.join("; "))
     };
     for Check { name, ok, found } in checks {
-        let label = if ok { "ok" } else { "NO" };
+        let is_unknown = found == "not known yet";
+        let label = match (ok, is_unknown) {
+            (false, _) => "NO",
+            (true, true) => "??",
+            (true, false) => "ok",
+        };
         // Writing to a string cannot fail.
         let _ = writeln!(text, "  {label}  {name:<10}  {found}");
     }
@@ -475,6 +480,15 @@ mod tests {
             "{ready}"
         );
         assert_eq!(report(Value::Null), "\nfeature_level: 1\n");
+    }
+
+    #[test]
+    fn an_unknown_result_is_not_shown_as_ok() {
+        let check = json!({ "name": "disk", "ok": true, "found": "not known yet" });
+        assert_eq!(
+            format_health(&json!({ "ok": true, "checks": [check] })),
+            "ready\n  ??  disk        not known yet\n"
+        );
     }
 
     #[test]

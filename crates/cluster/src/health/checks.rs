@@ -19,6 +19,10 @@ const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(30);
 /// about ten seconds in a busy cluster.
 const READY_LAG_MAX: u64 = 5_000;
 
+/// What a check reports if it has nothing to judge by. It does not make the node unready, but
+/// `trellis health` recognizes this text and does not show the check as passed.
+const UNKNOWN: &str = "not known yet";
+
 /// The names of all checks, in the order in which they are reported.
 pub const CHECKS: [&str; 13] = [
     "runtime",
@@ -126,7 +130,9 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
     });
 
     let data_plane = context.data_plane.get();
-    checks.push(leader_check(context));
+    let leader = leader_check(context);
+    let has_leader = leader.ok;
+    checks.push(leader);
 
     let open = data_plane.is_some_and(|data_plane| data_plane.incarnation().is_some());
     checks.push(Check {
@@ -143,7 +149,11 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
     checks.push(Check {
         name: "lag",
         ok: lag <= READY_LAG_MAX,
-        found: format!("{lag} entries behind the leader"),
+        found: if has_leader || lag > 0 {
+            format!("{lag} entries behind the leader")
+        } else {
+            UNKNOWN.to_owned()
+        },
     });
 
     let quarantined = context.quarantine_reason.get();
@@ -172,9 +182,9 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
         found: if draining { "draining" } else { "not draining" }.to_owned(),
     });
     checks.push(disk_check(context));
-    checks.push(puts_check(context));
-    checks.push(speed_check(context));
-    checks.push(commits_check(context));
+    checks.push(puts_check(context, has_leader));
+    checks.push(speed_check(context, has_leader));
+    checks.push(commits_check(context, has_leader));
     Health {
         live,
         ready: checks.iter().all(|check| check.ok),
@@ -207,7 +217,7 @@ fn disk_check(context: &ClusterContext) -> Check {
             "low on disk space ({free} MiB free); the cluster continues without this node until space is freed"
         ),
         Some(free) => format!("{free} MiB free"),
-        None => "not known yet".to_owned(),
+        None => UNKNOWN.to_owned(),
     };
     Check {
         name: "disk",
@@ -218,7 +228,7 @@ fn disk_check(context: &ClusterContext) -> Check {
 
 /// Reports whether puts are accepted. This check always passes, because a node that refuses puts
 /// can still serve all other commands.
-fn puts_check(context: &ClusterContext) -> Check {
+fn puts_check(context: &ClusterContext, has_leader: bool) -> Check {
     let refused = context.consensus.get().and_then(|consensus| {
         let server = consensus.with_machine(|machine| machine.server());
         puts_refused_reason(context, &server)
@@ -228,27 +238,29 @@ fn puts_check(context: &ClusterContext) -> Check {
         ok: true,
         found: match refused {
             Some(reason) => format!("refused: {reason}"),
-            None => "accepted".to_owned(),
+            None if has_leader => "accepted".to_owned(),
+            None => UNKNOWN.to_owned(),
         },
     }
 }
 
 /// Fails if the leader has found this node slower than its peers (design 18.2).
-fn speed_check(context: &ClusterContext) -> Check {
+fn speed_check(context: &ClusterContext, has_leader: bool) -> Check {
     let reason = context.slow_reason(context.id());
     Check {
         name: "speed",
         ok: reason.is_none(),
         found: match reason {
             Some(reason) => format!("{} is slow: {reason}", context.name()),
-            None => "not slower than its peers".to_owned(),
+            None if has_leader => "not slower than its peers".to_owned(),
+            None => UNKNOWN.to_owned(),
         },
     }
 }
 
 /// Reports whether entries commit. This check always passes, because no other node would serve
 /// clients any better.
-fn commits_check(context: &ClusterContext) -> Check {
+fn commits_check(context: &ClusterContext, has_leader: bool) -> Check {
     let wait = *context.commit_wait.lock();
     Check {
         name: "commits",
@@ -258,8 +270,10 @@ fn commits_check(context: &ClusterContext) -> Check {
                 "stalled: entries have waited {} s for a majority to sync them",
                 wait.as_secs()
             )
-        } else {
+        } else if has_leader {
             "not stalled".to_owned()
+        } else {
+            UNKNOWN.to_owned()
         },
     }
 }
