@@ -24,11 +24,16 @@ use crate::{AdminError, ClusterContext, upgrade::presence::check_all_running};
 /// The delay after a failed step.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
+/// How often the progress of waiting learners is logged. It changes with every entry.
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(5);
+
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Carries out one membership step at a time while this node is the leader. Never returns.
 pub(crate) async fn reconcile_membership(context: Arc<ClusterContext>, consensus: Consensus) {
     let mut logged_obstacles = String::new();
+    let mut logged_learners = Vec::new();
+    let mut next_log_at = time::now();
     loop {
         sleep_until(time::next_tick(RECONCILE_INTERVAL)).await;
         if context.leader_term().is_none() {
@@ -39,11 +44,14 @@ pub(crate) async fn reconcile_membership(context: Arc<ClusterContext>, consensus
         let view = cluster_view(&context, &consensus);
         let step = next_step(&view);
         if let MembershipStep::Idle(waiting) = step {
-            let mut logged = context.waiting_learners.lock();
-            for reason in waiting.iter().filter(|reason| !logged.contains(reason)) {
-                info!(why = reason, "a learner is waiting for promotion");
+            if waiting != logged_learners && time::now() >= next_log_at {
+                for reason in &waiting {
+                    info!(why = reason, "a learner is waiting for promotion");
+                }
+                logged_learners.clone_from(&waiting);
+                next_log_at = time::now() + PROGRESS_LOG_INTERVAL;
             }
-            *logged = waiting;
+            *context.waiting_learners.lock() = waiting;
             continue;
         }
         let finishes_upgrade = view.level > 0 && matches!(step, MembershipStep::RaiseLevel(_));
