@@ -41,6 +41,9 @@ pub(crate) struct Sample {
     pub(crate) appended: u64,
     /// The last index in the member's log.
     pub(crate) received: u64,
+    /// The size of the entries that the member lacks. It cannot be measured later, because the
+    /// leader purges them as the member receives them.
+    pub(crate) missing_bytes: u64,
     /// Whether the member lacks an entry that was committed a while ago.
     pub(crate) is_behind: bool,
     /// When the first entry that the member lacks was appended, if the leader still knows.
@@ -71,6 +74,12 @@ impl Sample {
 
 /// Returns the approximate size of the leader's log after an index.
 pub(crate) type BytesAfter<'a> = &'a dyn Fn(u64) -> u64;
+
+/// Returns the approximate size of the entries after `from` and up to `to` that are still in the
+/// log.
+pub(crate) fn bytes_between(from: u64, to: u64, bytes_after: BytesAfter<'_>) -> u64 {
+    bytes_after(from).saturating_sub(bytes_after(to))
+}
 
 /// The progress of one member.
 #[derive(Debug)]
@@ -112,7 +121,7 @@ impl CatchUp {
         {
             self.advanced_at = sample.at;
         }
-        let has_installed = previous.needs_snapshot && has_new_entries;
+        let has_installed = previous.needs_snapshot && (has_new_entries || !sample.needs_snapshot);
         self.had_snapshot = sample.is_behind && (self.had_snapshot || has_installed);
 
         if !sample.is_behind || sample.is_verifying || sample.is_installing() {
@@ -160,9 +169,8 @@ impl CatchUp {
             to.saturating_duration_since(from) * 100 >= (end.at - start.at) * PACE_PERCENT_MIN;
         // Also compare byte counts. While the member receives entries that were written in a burst,
         // its lag in seconds grows even on a fast link.
-        let bytes = |from, to| bytes_after(from).saturating_sub(bytes_after(to));
-        let leads_by_far = bytes(start.received, end.received)
-            > 2 * bytes(start.appended, end.appended) + LEAD_BYTES_MIN;
+        let leads_by_far = self.log_bytes_received_since(start, bytes_after)
+            > 2 * bytes_between(start.appended, end.appended, bytes_after) + LEAD_BYTES_MIN;
         delay_shrinks || leads_by_far
     }
 
@@ -205,16 +213,27 @@ impl CatchUp {
 
     fn has_gained(&self, period: Duration, bytes_after: BytesAfter<'_>) -> bool {
         let (start, end) = (self.first_within(period), &self.latest);
-        // Sizes are exact only to a MiB, so the number of entries breaks a tie.
-        let bytes_and_entries = |from: u64, to: u64| {
-            (
-                bytes_after(from).saturating_sub(bytes_after(to)),
-                to.saturating_sub(from),
-            )
-        };
-        let (log_bytes, entries) = bytes_and_entries(start.received, end.received);
         let snapshot_bytes = end.snapshot_bytes().saturating_sub(start.snapshot_bytes());
-        (log_bytes + snapshot_bytes, entries) > bytes_and_entries(start.appended, end.appended)
+        // Sizes are exact only to a MiB, so the number of entries breaks a tie.
+        let received = (
+            self.log_bytes_received_since(start, bytes_after) + snapshot_bytes,
+            end.received.saturating_sub(start.received),
+        );
+        let appended = (
+            bytes_between(start.appended, end.appended, bytes_after),
+            end.appended.saturating_sub(start.appended),
+        );
+        received > appended
+    }
+
+    fn log_bytes_received_since(&self, start: &Sample, bytes_after: BytesAfter<'_>) -> u64 {
+        let end = &self.latest;
+        // A purge that overtakes the member also lowers `missing_bytes`, but is not progress.
+        if end.needs_snapshot || end.received == start.received {
+            return 0;
+        }
+        let appended = bytes_between(start.appended, end.appended, bytes_after);
+        (start.missing_bytes + appended).saturating_sub(end.missing_bytes)
     }
 }
 
@@ -233,6 +252,7 @@ mod tests {
             at: Instant::now(),
             appended: 100_000,
             received: 0,
+            missing_bytes: 100_000 * ENTRY_BYTES,
             is_behind: true,
             missing_since: None,
             needs_snapshot,
@@ -248,6 +268,7 @@ mod tests {
             sample.at += Duration::from_millis(100);
             sample.appended += 10;
             advance(&mut sample);
+            sample.missing_bytes = bytes_between(sample.received, sample.appended, &bytes_after);
             member.record(sample);
         }
     }
@@ -274,6 +295,17 @@ mod tests {
                 assert_catches_up(&member, expected);
                 assert_eq!(member.blocked_for(), Duration::ZERO);
             }
+        }
+    }
+
+    #[test]
+    fn received_entries_count_after_they_are_purged() {
+        for (entries, expected) in [(9, false), (11, true)] {
+            let mut member = far_behind(false);
+            run(&mut member, 60, |sample| sample.received += entries);
+            let after_purge = |index: u64| bytes_after(index.max(member.latest.received));
+            assert_eq!(member.is_gaining(&after_purge), expected);
+            assert_eq!(member.deserves_log(&after_purge), expected);
         }
     }
 

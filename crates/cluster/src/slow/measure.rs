@@ -11,7 +11,7 @@ use trellis_rpc::pb::slow_node::Symptom;
 use trellis_types::NodeId;
 
 use super::{
-    catch_up::{CatchUp, Sample},
+    catch_up::{CatchUp, Sample, bytes_between},
     observation::{Observation, Observations},
     verdicts::Evidence,
 };
@@ -126,7 +126,7 @@ impl<'a> Measurements<'a> {
             {
                 continue;
             }
-            self.record_progress(peer.node, &metrics, now);
+            self.record_progress(peer, &metrics, now);
             let is_serving = report.is_some_and(|(report, _)| report.is_serving);
             // A node of a release before 0.4.0 reports neither `is_serving` nor its progress in
             // heartbeats, so the other followers cannot be compared with it.
@@ -139,11 +139,15 @@ impl<'a> Measurements<'a> {
         observations
     }
 
-    fn record_progress(&mut self, node: NodeId, metrics: &RaftMetrics, now: Instant) {
-        let Some(reply) = self.last_heartbeat(node) else {
+    fn record_progress(&mut self, peer: &PeerProgress, metrics: &RaftMetrics, now: Instant) {
+        let Some(reply) = self.last_heartbeat(peer.node) else {
             return;
         };
-        let needs_snapshot = metrics.purged.is_some_and(|purged| reply.received < purged);
+        // The log is purged up to the matched index, which can be newer than the last heartbeat.
+        let position = reply.received.max(peer.matched.unwrap_or_default());
+        let needs_snapshot = metrics.purged.is_some_and(|purged| position < purged);
+        let appended = metrics.last_log.unwrap_or_default();
+        let bytes_after = |index| self.log_bytes_after(index);
         let (lag, delay) = {
             let history = self.context.log_history.lock();
             (
@@ -153,8 +157,9 @@ impl<'a> Measurements<'a> {
         };
         let sample = Sample {
             at: now,
-            appended: metrics.last_log.unwrap_or_default(),
+            appended,
             received: reply.received,
+            missing_bytes: bytes_between(reply.received, appended, &bytes_after),
             is_behind: needs_snapshot || lag.is_none_or(|lag| lag > BEHIND_AFTER),
             missing_since: lag.and(reply.sent_at.checked_sub(delay)),
             needs_snapshot,
@@ -162,7 +167,7 @@ impl<'a> Measurements<'a> {
             snapshot: reply.snapshot,
         };
         self.progress
-            .entry(node)
+            .entry(peer.node)
             .or_insert_with(|| CatchUp::new(sample))
             .record(sample);
     }
