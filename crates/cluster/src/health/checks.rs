@@ -63,7 +63,7 @@ pub struct Health {
 pub struct Check {
     /// One of the names in [`CHECKS`].
     pub name: &'static str,
-    /// Whether the check passed.
+    /// False if the check makes the node unready. A check without a result does not.
     pub ok: bool,
     /// A description of what the check found.
     pub found: String,
@@ -165,17 +165,7 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
             None => "not quarantined".to_owned(),
         },
     });
-    // During an unresolved divergence the leader keeps serving, so its check passes but still shows
-    // the message.
-    let divergence = context.unresolved_divergence.lock().clone();
-    checks.push(Check {
-        name: "digest",
-        ok: divergence.is_none() || context.role().leader_term().is_some(),
-        found: match divergence {
-            Some((_, reason)) => reason,
-            None => "matches all compared replicas".to_owned(),
-        },
-    });
+    checks.push(digest_check(context));
     checks.push(Check {
         name: "drain",
         ok: !draining,
@@ -191,6 +181,27 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
         started: context.consensus.get().is_some(),
         draining,
         checks,
+    }
+}
+
+/// Fails during an unresolved divergence. The leader keeps serving, so its check passes but still
+/// shows the message.
+fn digest_check(context: &ClusterContext) -> Check {
+    let divergence = context.unresolved_divergence.lock().clone();
+    let last_match = context.divergence.lock().last_match(context.id());
+    let is_quarantined = context.quarantine_reason.get().is_some();
+    let is_alone = context.membership().members.len() == 1;
+    Check {
+        name: "digest",
+        ok: divergence.is_none() || context.role().leader_term().is_some(),
+        found: match (divergence, last_match) {
+            (Some((_, reason)), _) => reason,
+            _ if is_alone => "no other replica to compare with".to_owned(),
+            (None, Some(index)) if !is_quarantined => {
+                format!("matched another replica at index {index}")
+            }
+            _ => UNKNOWN.to_owned(),
+        },
     }
 }
 

@@ -186,6 +186,18 @@ impl DivergenceDetector {
         pair.is_some_and(|pair| pair.first_mismatch.is_none() && pair.last_match >= Some(index))
     }
 
+    /// Returns the highest index at which `node` matched a node from which it has not differed
+    /// since.
+    pub(crate) fn last_match(&self, node: NodeId) -> Option<u64> {
+        self.pairs
+            .iter()
+            .filter(|((one, other), pair)| {
+                (*one == node || *other == node) && pair.first_mismatch.is_none()
+            })
+            .filter_map(|(_, pair)| pair.last_match)
+            .max()
+    }
+
     /// Drops the nodes for which `keep` returns false, so that memory is bounded by the membership.
     pub(crate) fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.pairs
@@ -253,6 +265,17 @@ mod tests {
         assert_eq!(fixture.consistency(1), Consistency::Consistent);
         assert_eq!(fixture.consistency(2), Consistency::Consistent);
         assert_eq!(fixture.add_samples(3, &[(9, 91)]), 0, "counted once");
+    }
+
+    #[test]
+    fn a_match_is_reported_only_after_a_comparison_and_until_a_mismatch() {
+        let mut fixture = Fixture::new(3);
+        assert_eq!(fixture.0.last_match(LEADER), None);
+        fixture.add_samples(2, &[(5, 50)]);
+        assert_eq!(fixture.0.last_match(LEADER), Some(5));
+        assert_eq!(fixture.0.last_match(NodeId(3)), None);
+        fixture.add_samples(2, &[(7, 71)]);
+        assert_eq!(fixture.0.last_match(LEADER), None);
     }
 
     #[test]

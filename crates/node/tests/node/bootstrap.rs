@@ -67,7 +67,7 @@ fn three_nodes_bootstrap_only_when_all_are_running() {
         .iter()
         .filter(|check| check.found == "not known yet");
     let names: Vec<_> = unknown.map(|check| check.name).collect();
-    assert_eq!(names, ["lag", "disk", "puts", "speed", "commits"]);
+    assert_eq!(names, ["lag", "digest", "disk", "puts", "speed", "commits"]);
     let refused = cluster.block_on("n1", members.snapshot_and_wait());
     assert!(
         refused.is_err_and(
