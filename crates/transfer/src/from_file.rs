@@ -70,6 +70,9 @@ pub(crate) fn import(
         }
         return damage_result();
     }
+    if dry_run {
+        report_empty_queues(&source, &args.tubes);
+    }
     let to = Endpoint::new(&args.to, args);
     let mut target = match Target::connect(to) {
         Ok(target) => target,
@@ -468,6 +471,22 @@ impl FileImport<'_> {
             buried: header.state == State::Buried,
             body: self.bodies.read(logged)?,
         })
+    }
+}
+
+/// Names the selected queues that have no jobs. An import restores them too, but the summary of a
+/// dry run lists only jobs.
+fn report_empty_queues(source: &FileSource, tubes: &[TubeName]) {
+    let mut empty: BTreeSet<&TubeName> = source.managed.selected(tubes).collect();
+    for job in &source.jobs {
+        empty.remove(&job.tube);
+    }
+    if !empty.is_empty() {
+        let names: Vec<String> = empty.into_iter().map(TubeName::to_string).collect();
+        notice(&format!(
+            "the backup also has empty queues: {}",
+            names.join(", ")
+        ));
     }
 }
 

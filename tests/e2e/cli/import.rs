@@ -180,7 +180,11 @@ fn an_imported_webhook_keeps_its_headers_and_id_prefix() {
         "webhooks set hook --url {} --header X-Tenant:a --id-prefix eu-",
         receiver.url()
     ));
-    target.ok(&import_line(&source, &target));
+    let import = import_line(&source, &target);
+    target
+        .ok(&format!("{import} --dry-run"))
+        .expect_exit(0, "empty queues: hook");
+    target.ok(&import);
     target.ok("queues resume hook");
     target.ok("queues send hook 1");
     let delivery = wait_until("a delivery", || receiver.deliveries().pop().ok_or(()));
