@@ -156,6 +156,12 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
         counts if counts == ["14", "0", "5", "1"] => Ok(()),
         counts => Err(counts),
     });
+    wait_until("a log line that calls an old node a former member", || {
+        let logs: String = (0..3).map(|node| nodes.log(node)).collect();
+        logs.contains("sessions of former member")
+            .then_some(())
+            .ok_or(logs)
+    });
     let mut client = client(&nodes, 1, "kept");
     for job in jobs {
         let found = client.request(&Request::Peek(job)).expect("a response");

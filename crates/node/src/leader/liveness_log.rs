@@ -14,11 +14,15 @@ pub(crate) fn log_liveness_changes(commands: &[LeaderCommand], consensus: &Conse
         else {
             continue;
         };
-        let member = membership.members.get(&incarnation.node);
-        let name = member.map_or_else(
-            || incarnation.node.to_string(),
-            |member| member.name.clone(),
-        );
+        // After a restore or a recovery, the state still has incarnations of the old cluster's
+        // nodes. Nobody expects those to respond.
+        let Some(member) = membership.members.get(&incarnation.node) else {
+            if matches!(command, LeaderCommand::ExpireIncarnation(_)) {
+                info!("ending the sessions of former member {}", incarnation.node);
+            }
+            continue;
+        };
+        let name = &member.name;
         let responds = metrics.peers.iter().any(|peer| {
             peer.node == incarnation.node && peer.ack_age.is_some_and(|age| age < LIVE_AGE_MAX)
         });
