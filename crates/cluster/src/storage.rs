@@ -70,6 +70,9 @@ pub trait Disk: Send + Sync + 'static {
     /// The approximate size in bytes of the log entries after `index`, or of the whole log for
     /// `None`.
     fn log_bytes_after(&self, index: Option<u64>) -> u64;
+    /// A running total of the bytes appended to the log, for measuring the writes between two
+    /// times. A truncation may lower it, but a purge does not.
+    fn log_bytes_appended(&self) -> u64;
     /// The highest index up to which the log can be purged while `bytes` of it remain. Returns
     /// `None` if the log is no larger than that.
     fn log_index_keeping(&self, bytes: u64) -> Option<u64>;

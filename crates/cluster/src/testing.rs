@@ -116,6 +116,10 @@ impl Disk for MemoryDisk {
         0
     }
 
+    fn log_bytes_appended(&self) -> u64 {
+        0
+    }
+
     fn log_index_keeping(&self, _: u64) -> Option<u64> {
         None
     }

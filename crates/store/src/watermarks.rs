@@ -116,6 +116,11 @@ impl Watermarks {
         self.state.lock().offsets.bytes_after(index)
     }
 
+    /// Returns the approximate size of the log, including the entries purged since it was opened.
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        self.state.lock().offsets.total_bytes
+    }
+
     /// Returns the approximate size of the whole log.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.state.lock().offsets.retained_bytes()
@@ -244,6 +249,17 @@ mod tests {
         assert_eq!(watermarks.log_bytes(), 2 * MIB as u64);
         watermarks.on_truncate(None);
         assert_eq!(watermarks.log_bytes(), 0);
+    }
+
+    #[test]
+    fn appended_bytes_include_purged_entries() {
+        let watermarks = Watermarks::new();
+        for index in 0..3 {
+            watermarks.on_append(index, MIB);
+            watermarks.on_purge(index);
+        }
+        assert_eq!(watermarks.bytes_after(None), 0);
+        assert_eq!(watermarks.appended_bytes(), 3 * MIB as u64);
     }
 
     #[test]

@@ -70,6 +70,7 @@ pub(crate) fn on_report_reply(context: &ClusterContext, leader: NodeId, encoded:
             at: time::now(),
             last: committed,
             committed,
+            committed_bytes: 0,
             commands: 0,
         };
         state.older_leader_history.lock().record(sample);

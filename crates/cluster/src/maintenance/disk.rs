@@ -143,6 +143,20 @@ impl DiskMonitor {
         self.refuses_puts
     }
 
+    /// Whether a node with this much `space` should reclaim what it can. If no majority has space,
+    /// any node that reaches 1.25 times the threshold may complete one, so it reclaims space even
+    /// if it is not low.
+    pub(crate) fn should_reclaim(
+        &self,
+        threshold: DiskThreshold,
+        space: DiskSpace,
+        was_reclaiming: bool,
+        are_puts_refused: bool,
+    ) -> bool {
+        let blocks_puts = are_puts_refused && threshold.lacks_headroom(space);
+        threshold.is_low(space, was_reclaiming || self.refuses_puts || blocks_puts)
+    }
+
     /// Whether the cluster should continue without this voter, because it is low while a majority
     /// has space.
     pub(crate) fn should_exclude(&self, id: NodeId) -> bool {
@@ -260,6 +274,29 @@ mod tests {
         assert!(monitor.refuses_puts());
         monitor.update(THRESHOLD, &voters([9_000, 1_200, 9_000]), true);
         assert!(monitor.low_voters().is_empty() && !monitor.refuses_puts());
+    }
+
+    #[test]
+    fn a_node_reclaims_space_if_it_is_low_or_blocks_puts() {
+        for (free, was_reclaiming, are_puts_refused, expected) in [
+            ([1_023, 9_000, 9_000], false, false, true),
+            // Just above the threshold, it reclaims only if no put may fit.
+            ([1_025, 9_000, 9_000], false, false, false),
+            ([1_025, 9_000, 9_000], false, true, true),
+            ([1_200, 9_000, 9_000], false, true, false),
+            // Another voter is low, so this one must recover to complete a majority.
+            ([1_200, 1_000, 9_000], false, true, true),
+            ([1_280, 1_000, 1_000], false, true, false),
+            // Once it has started, it continues until it has recovered.
+            ([1_279, 9_000, 9_000], true, false, true),
+            ([1_280, 9_000, 9_000], true, false, false),
+        ] {
+            let mut monitor = DiskMonitor::default();
+            monitor.update(THRESHOLD, &voters(free), are_puts_refused);
+            let reclaims =
+                monitor.should_reclaim(THRESHOLD, space(free[0]), was_reclaiming, are_puts_refused);
+            assert_eq!(reclaims, expected, "{free:?}, refused: {are_puts_refused}");
+        }
     }
 
     #[test]

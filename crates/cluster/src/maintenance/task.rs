@@ -132,11 +132,8 @@ impl Tenure {
 /// The start of a period in which a voter is low on disk space, as this node observed it.
 struct LowDiskPeriod {
     since: Instant,
-    /// This node's last log index at the start.
-    index: Option<u64>,
-    /// The approximate log size after `index` at the start. It is the baseline for counting the
-    /// bytes accepted since.
-    bytes: u64,
+    /// The bytes that this node had appended to its log at the start.
+    appended_bytes: u64,
 }
 
 impl Maintenance {
@@ -227,14 +224,12 @@ impl Maintenance {
             .iter()
             .filter(|id| disk_monitor.should_exclude(**id))
         {
-            self.low_disk_periods.entry(*id).or_insert_with(|| {
-                let index = consensus.metrics().last_log;
-                LowDiskPeriod {
+            self.low_disk_periods
+                .entry(*id)
+                .or_insert_with(|| LowDiskPeriod {
                     since: time::now(),
-                    index,
-                    bytes: context.disk.log_bytes_after(index),
-                }
-            });
+                    appended_bytes: context.disk.log_bytes_appended(),
+                });
         }
         // The inputs of a node's write budget: its reported disk space, and the bytes of entries
         // that it may have accepted since.
@@ -247,22 +242,22 @@ impl Maintenance {
             .get(local_id)
             .map(|(report, _)| report)
             .unwrap_or_default();
-        // If no majority has space, any node that reaches 1.25 times the threshold may complete
-        // one, so this node reclaims space even if the monitor does not count it as low.
-        let must_recover = self.low_on_disk
-            || disk_monitor.refuses_puts()
-            || (are_puts_refused && threshold.lacks_headroom(own_report.disk));
-        self.low_on_disk = threshold.is_low(own_report.disk, must_recover);
+        self.low_on_disk = disk_monitor.should_reclaim(
+            threshold,
+            own_report.disk,
+            self.low_on_disk,
+            are_puts_refused,
+        );
         let grace = self.low_disk_periods.get(&local_id).map(|period| {
-            // A purge lowers the count of accepted bytes, but must not reopen a grace period that
-            // has ended.
+            // A truncation or freed space raises the budget, but must not reopen a grace period
+            // that has ended.
             if context.excluded.load(Ordering::Relaxed) {
                 return 0;
             }
             let accepted = context
                 .disk
-                .log_bytes_after(period.index)
-                .saturating_sub(period.bytes);
+                .log_bytes_appended()
+                .saturating_sub(period.appended_bytes);
             grace_budget(
                 threshold,
                 own_report.disk,

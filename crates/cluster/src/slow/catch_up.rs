@@ -81,6 +81,13 @@ pub(crate) fn bytes_between(from: u64, to: u64, bytes_after: BytesAfter<'_>) -> 
     bytes_after(from).saturating_sub(bytes_after(to))
 }
 
+/// Whether a member needs a snapshot. `received` is from its last heartbeat. The log is purged up
+/// to the `matched` index, which can be newer.
+pub(crate) fn lacks_purged_entry(received: u64, matched: Option<u64>, purged: Option<u64>) -> bool {
+    let position = received.max(matched.unwrap_or_default());
+    purged.is_some_and(|purged| position < purged)
+}
+
 /// The progress of one member.
 #[derive(Debug)]
 pub(crate) struct CatchUp {
@@ -355,6 +362,16 @@ mod tests {
             assert_eq!(member.is_gaining(&bytes_after), expected);
             assert!(member.deserves_log(&bytes_after));
         }
+    }
+
+    #[test]
+    fn a_purge_of_acknowledged_entries_requires_no_snapshot() {
+        assert!(!lacks_purged_entry(90, Some(100), Some(100)));
+        assert!(lacks_purged_entry(90, Some(99), Some(100)));
+        // A new leader has no matched index yet.
+        assert!(!lacks_purged_entry(100, None, Some(100)));
+        assert!(lacks_purged_entry(99, None, Some(100)));
+        assert!(!lacks_purged_entry(0, None, None));
     }
 
     #[test]

@@ -20,6 +20,9 @@ pub(crate) struct LogSample {
     pub(crate) at: Instant,
     pub(crate) last: u64,
     pub(crate) committed: u64,
+    /// A running total of the size of the committed entries. It cannot be derived from `committed`
+    /// later, because those entries may have been purged.
+    pub(crate) committed_bytes: u64,
     /// The number of client commands that this process has applied.
     pub(crate) commands: u64,
 }
@@ -108,6 +111,7 @@ mod tests {
             at: start + STEP * step,
             last,
             committed: u64::from(step).saturating_sub(5),
+            committed_bytes: 0,
             commands: 0,
         };
         (0..=40).for_each(|step| history.record(sample(step, step.into())));

@@ -11,7 +11,7 @@ use trellis_rpc::pb::slow_node::Symptom;
 use trellis_types::NodeId;
 
 use super::{
-    catch_up::{CatchUp, Sample, bytes_between},
+    catch_up::{CatchUp, Sample, bytes_between, lacks_purged_entry},
     observation::{Observation, Observations},
     verdicts::Evidence,
 };
@@ -143,9 +143,7 @@ impl<'a> Measurements<'a> {
         let Some(reply) = self.last_heartbeat(peer.node) else {
             return;
         };
-        // The log is purged up to the matched index, which can be newer than the last heartbeat.
-        let position = reply.received.max(peer.matched.unwrap_or_default());
-        let needs_snapshot = metrics.purged.is_some_and(|purged| position < purged);
+        let needs_snapshot = lacks_purged_entry(reply.received, peer.matched, metrics.purged);
         let appended = metrics.last_log.unwrap_or_default();
         let bytes_after = |index| self.log_bytes_after(index);
         let (lag, delay) = {
@@ -276,12 +274,17 @@ impl<'a> Measurements<'a> {
             return Duration::ZERO;
         };
         let commands = self.context.applied_info.commands.load(Ordering::Relaxed) - start.commands;
-        let bytes = self
-            .log_bytes_after(start.committed)
-            .saturating_sub(self.log_bytes_after(self.consensus.committed()));
+        let bytes = log_bytes_up_to(self.context, self.consensus.committed())
+            .saturating_sub(start.committed_bytes);
         let ms = commands / COMMANDS_PER_SECOND_PER_MS + bytes / BYTES_PER_SECOND_PER_MS;
         Duration::from_millis(ms / LOAD_WINDOW_SECONDS).min(LOAD_ALLOWANCE_MAX)
     }
+}
+
+/// Returns the running total of the log's bytes at `index`, which includes the purged entries.
+pub(super) fn log_bytes_up_to(context: &ClusterContext, index: u64) -> u64 {
+    let appended = context.disk.log_bytes_appended();
+    appended.saturating_sub(context.disk.log_bytes_after(Some(index)))
 }
 
 /// Returns the first of the `delays`, unless a later one is more than twice as long. Causes come

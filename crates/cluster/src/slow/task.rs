@@ -20,7 +20,7 @@ use trellis_types::{NodeId, Timestamp, manual_link};
 use super::{
     delay::LogSample,
     judge::Judge,
-    measure::Measurements,
+    measure::{Measurements, log_bytes_up_to},
     observation::Observations,
     verdicts::{Evidence, Expiry, Verdicts},
 };
@@ -107,6 +107,7 @@ impl Watcher<'_> {
             at: now,
             last: self.consensus.last_log().map_or(0, |last| last.index),
             committed,
+            committed_bytes: log_bytes_up_to(self.context, committed),
             commands: self.context.applied_info.commands.load(Ordering::Relaxed),
         };
         let wait = {

@@ -155,6 +155,11 @@ impl LogStore {
         self.context.watermarks.bytes_after(index)
     }
 
+    /// Returns a running total of the bytes appended. A truncation lowers it, but a purge does not.
+    pub fn appended_bytes(&self) -> u64 {
+        self.context.watermarks.appended_bytes()
+    }
+
     /// Returns an index up to which the log can be purged while keeping at least `bytes` of it for
     /// lagging followers. Returns `None` if the log is too short for that.
     pub fn index_keeping(&self, bytes: u64) -> Option<u64> {

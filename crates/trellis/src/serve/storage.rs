@@ -86,6 +86,10 @@ impl Disk for Volume {
         self.log.bytes_after(index)
     }
 
+    fn log_bytes_appended(&self) -> u64 {
+        self.log.appended_bytes()
+    }
+
     fn log_index_keeping(&self, bytes: u64) -> Option<u64> {
         self.log.index_keeping(bytes)
     }

@@ -23,10 +23,19 @@ const LARGE_ENTRY_BYTES: u64 = 1024 * 1024;
 /// members.
 const ENTRIES_KEPT: u64 = 20;
 
+/// The total size of the entries up to an index. It is accumulated, so that it does not jump when
+/// the reported size of an entry changes.
+#[derive(Default)]
+struct Appended {
+    index: u64,
+    bytes: u64,
+}
+
 /// Reports the free space and the size of the log. An entry normally counts as one byte, but can be
 /// made to count as large so that snapshots and purges are frequent.
 pub(super) struct SimDisk {
     log: MemoryLog,
+    appended: Mutex<Appended>,
     free_bytes: AtomicU64,
     frequent_snapshots: AtomicBool,
     clock_checkpoint: Mutex<Option<ClockCheckpoint>>,
@@ -36,6 +45,7 @@ impl SimDisk {
     pub(super) fn new(log: MemoryLog) -> Self {
         Self {
             log,
+            appended: Mutex::default(),
             free_bytes: AtomicU64::new(TOTAL_BYTES / 2),
             frequent_snapshots: AtomicBool::new(false),
             clock_checkpoint: Mutex::default(),
@@ -78,6 +88,14 @@ impl Disk for SimDisk {
         } else {
             entries
         }
+    }
+
+    fn log_bytes_appended(&self) -> u64 {
+        let mut appended = self.appended.lock();
+        let last = self.log.index_range().map_or(0, |(_, last)| last);
+        appended.bytes += self.log_bytes_after(Some(appended.index));
+        appended.index = appended.index.max(last);
+        appended.bytes
     }
 
     fn log_index_keeping(&self, _: u64) -> Option<u64> {
