@@ -142,6 +142,7 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
     );
 
     // Lose all nodes and their disks. Only node 0 is restored; the others start empty.
+    let old_ids = [0, 1, 2].map(|node| nodes.status(node)["node"].clone());
     for node in 0..3 {
         nodes.kill(node);
         fs::remove_dir_all(nodes.data_dir(node)).expect("the directory is removed");
@@ -156,12 +157,11 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
         counts if counts == ["14", "0", "5", "1"] => Ok(()),
         counts => Err(counts),
     });
-    wait_until("a log line that calls an old node a former member", || {
-        let logs: String = (0..3).map(|node| nodes.log(node)).collect();
-        logs.contains("sessions of former member")
-            .then_some(())
-            .ok_or(logs)
-    });
+    let log = nodes.log(0);
+    for id in old_ids {
+        let warning = format!("{} is unreachable", id.as_str().expect("a node ID"));
+        assert!(!log.contains(&warning), "{log}");
+    }
     let mut client = client(&nodes, 1, "kept");
     for job in jobs {
         let found = client.request(&Request::Peek(job)).expect("a response");

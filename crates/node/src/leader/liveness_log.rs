@@ -15,11 +15,8 @@ pub(crate) fn log_liveness_changes(commands: &[LeaderCommand], consensus: &Conse
             continue;
         };
         // After a restore or a recovery, the state still has incarnations of the old cluster's
-        // nodes. Nobody expects those to respond.
+        // nodes. They are not expected to respond, and the leader is about to retire them.
         let Some(member) = membership.members.get(&incarnation.node) else {
-            if matches!(command, LeaderCommand::ExpireIncarnation(_)) {
-                info!("ending the sessions of former member {}", incarnation.node);
-            }
             continue;
         };
         let name = &member.name;
