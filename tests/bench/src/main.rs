@@ -15,6 +15,7 @@ mod drive;
 mod machine;
 mod managed;
 mod measurement;
+mod order;
 mod pair;
 mod parallel;
 mod peers;

@@ -8,7 +8,7 @@ use clap::Args;
 
 use crate::measurement::{RunResult, median_by, report_failures};
 use crate::plan::{Load, Plan};
-use crate::{drive, table};
+use crate::{drive, order, table};
 
 /// The arguments of `trellis-bench pair`.
 #[derive(Debug, Args)]
@@ -40,8 +40,9 @@ pub(crate) fn run(args: &PairArgs) -> anyhow::Result<bool> {
 
     let mut all_succeeded = true;
     let mut rounds: [Vec<RunResult>; 2] = Default::default();
-    for _ in 0..args.rounds.max(1) {
-        for ((name, plan), results) in plans.iter().zip(&mut rounds) {
+    for round in 0..args.rounds.max(1) {
+        for index in order::indexes(round, plans.len()) {
+            let (name, plan) = &plans[index];
             let result = drive::run(plan)?;
             println!(
                 "{name} {:.0}/s  {}",
@@ -49,7 +50,7 @@ pub(crate) fn run(args: &PairArgs) -> anyhow::Result<bool> {
                 table::format_cpu(&result)
             );
             all_succeeded &= report_failures(&result);
-            results.push(result);
+            rounds[index].push(result);
         }
     }
 

@@ -1,7 +1,7 @@
 //! `trellis-bench managed`: measures webhooks, the HTTP API, SQS and CPU time, each as a ratio to a
 //! baseline.
 //!
-//! Each row of the table is the median of several pairs of runs: first the baseline, then the
+//! Each row of the table is the median of several pairs of runs: one of the baseline and one of the
 //! workload. A pair is repeated if it had too much *steal time*, in which the hypervisor ran other
 //! guests.
 
@@ -21,7 +21,7 @@ use crate::drive::{Protocol, SQS_BATCH_MAX};
 use crate::measurement::{Spread, median};
 use crate::plan::Mix;
 use crate::servers::{Server, WorkDir};
-use crate::{machine, table};
+use crate::{machine, order, table};
 
 /// The arguments of `trellis-bench managed`.
 #[derive(Debug, Args)]
@@ -228,23 +228,24 @@ fn measure_row(
         *elasticmq = Some(sqs::start_warm_elasticmq(jars, &args.workload, work_dir)?);
     }
     (0..args.workload.comparison.rounds)
-        .map(|_| measure_pair(row, args, work_dir, elasticmq.as_ref()))
+        .map(|round| measure_pair(row, round, args, work_dir, elasticmq.as_ref()))
         .collect()
 }
 
 fn measure_pair(
     row: &Row,
+    round: usize,
     args: &ManagedArgs,
     work_dir: &WorkDir,
     elasticmq: Option<&Server>,
 ) -> anyhow::Result<Pair> {
     for _ in 0..args.attempts {
         let (stolen_before, total_before) = cpu_ticks()?;
-        let baseline = row
-            .baseline
-            .1
-            .measure(&args.workload, work_dir, elasticmq)?;
-        let subject = row.subject.1.measure(&args.workload, work_dir, elasticmq)?;
+        let (subject, baseline) = order::run_pair(
+            round,
+            || row.subject.1.measure(&args.workload, work_dir, elasticmq),
+            || row.baseline.1.measure(&args.workload, work_dir, elasticmq),
+        )?;
         let (stolen, total) = cpu_ticks()?;
         let steal = 100.0 * (stolen - stolen_before) / (total - total_before);
         eprintln!(

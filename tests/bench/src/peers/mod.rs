@@ -29,7 +29,7 @@ use crate::comparison::ComparisonArgs;
 use crate::measurement::{RunResult, cpu_seconds, report_failures};
 use crate::plan::{Load, Plan};
 use crate::servers::{Launcher, Server, WorkDir, program_version};
-use crate::{disk, drive, machine, table};
+use crate::{disk, drive, machine, order, table};
 
 /// The loads for every peer by default.
 const DEFAULT_LOADS: &str = "put:256 cycle:256 put:1:1000";
@@ -369,10 +369,13 @@ impl Bench<'_> {
         let (peer_plan, trellis_plan) = (plan(peer_process, Some(peer))?, plan(&trellis, None)?);
         let mut result = PeerResult::new(spec, peer, disk, self.comparison.nodes);
         let (mut idle_peer, mut idle_trellis) = (Vec::new(), Vec::new());
-        for _ in 0..self.comparison.rounds.max(1) {
-            let peer_round = run_with_idle_server(&peer_plan, &trellis, &mut idle_trellis)?;
+        for round in 0..self.comparison.rounds.max(1) {
+            let (trellis_round, peer_round) = order::run_pair(
+                round,
+                || run_with_idle_server(&trellis_plan, peer_process, &mut idle_peer),
+                || run_with_idle_server(&peer_plan, &trellis, &mut idle_trellis),
+            )?;
             result.peer_rounds.push(peer_round);
-            let trellis_round = run_with_idle_server(&trellis_plan, peer_process, &mut idle_peer)?;
             result.trellis_rounds.push(trellis_round);
             if !result.succeeded() {
                 break;

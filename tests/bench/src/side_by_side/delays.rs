@@ -16,7 +16,7 @@ use super::patterns::{BODY_BYTES, PUT, Pattern};
 use crate::client::Client;
 use crate::measurement::median;
 use crate::servers::{Launcher, Relay, Server, WorkDir};
-use crate::table;
+use crate::{order, table};
 
 /// Typical of the zones of one cloud region, and of their network volumes.
 pub(super) const ROUND_TRIP: Duration = Duration::from_millis(1);
@@ -129,13 +129,20 @@ fn measure(
             runners[runner].measure_rate(&relay.addresses[0])
         };
         // Trellis runs between the two others, so that each of its runs belongs to two pairs.
-        for _ in 0..args.pairs.get() {
-            let before = run(0, &beanstalkd.server.targets[0])?;
-            let rate = run(1, trellis.roles()?.follower())?;
-            row.beanstalkd.push(rate, before);
-            if let Some(other_build) = &other_build {
-                let after = run(2, other_build.roles()?.follower())?;
-                row.baseline.push(rate, after);
+        for round in 0..args.pairs.get() {
+            let mut rates = [0.0; 3];
+            for index in order::indexes(round, rates.len()) {
+                rates[index] = match (index, &other_build) {
+                    (0, _) => run(index, &beanstalkd.server.targets[0])?,
+                    (1, _) => run(index, trellis.roles()?.follower())?,
+                    (_, Some(other_build)) => run(index, other_build.roles()?.follower())?,
+                    (_, None) => continue,
+                };
+            }
+            let [beanstalkd_rate, rate, other_rate] = rates;
+            row.beanstalkd.push(rate, beanstalkd_rate);
+            if other_build.is_some() {
+                row.baseline.push(rate, other_rate);
             }
         }
     }

@@ -6,6 +6,7 @@ use std::num::NonZeroUsize;
 use serde::Serialize;
 
 use crate::measurement::{Spread, median};
+use crate::order;
 
 /// The samples of a subject and of its baseline. Those with the same index form a pair.
 #[derive(Debug, Default, Serialize)]
@@ -20,12 +21,15 @@ impl<T> Pairs<T> {
         mut run_subject: impl FnMut() -> anyhow::Result<T>,
         mut run_baseline: impl FnMut() -> anyhow::Result<T>,
     ) -> anyhow::Result<Self> {
-        let (mut subject, mut baseline) = (Vec::new(), Vec::new());
-        for _ in 0..count.get() {
-            baseline.push(run_baseline()?);
-            subject.push(run_subject()?);
+        let mut pairs = Self {
+            subject: Vec::new(),
+            baseline: Vec::new(),
+        };
+        for round in 0..count.get() {
+            let (subject, baseline) = order::run_pair(round, &mut run_subject, &mut run_baseline)?;
+            pairs.push(subject, baseline);
         }
-        Ok(Self { subject, baseline })
+        Ok(pairs)
     }
 
     pub(super) fn push(&mut self, subject: T, baseline: T) {

@@ -6,7 +6,7 @@ use super::options::SideBySideArgs;
 use crate::measurement::{RunResult, median_by, report_failures};
 use crate::plan::{Load, Mix, Plan};
 use crate::servers::{Server, WorkDir};
-use crate::{disk, drive, table};
+use crate::{disk, drive, order, table};
 
 /// A load, and the name under which it is reported.
 struct Scenario {
@@ -149,11 +149,12 @@ fn measure(
         ..comparison.load(scenario.mix, scenario.connections, scenario.depth)
     };
     let mut rounds = vec![Vec::new(); servers.len()];
-    for _ in 0..comparison.rounds.max(1) {
-        for (server, results) in servers.iter().zip(&mut rounds) {
+    for round in 0..comparison.rounds.max(1) {
+        for index in order::indexes(round, servers.len()) {
+            let server = &servers[index];
             let result = drive::run(&Plan::new(&server.targets, &load, &server.pids())?)?;
             *all_succeeded &= report_failures(&result);
-            results.push(result);
+            rounds[index].push(result);
         }
     }
     Ok(rounds)
