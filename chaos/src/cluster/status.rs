@@ -23,6 +23,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a connected majority may take to elect a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The timeout of a rebuild request, which waits up to 50 s for the other voters' scrubs.
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(55);
+
 impl Cluster {
     /// Returns the node's response to `GET /v1/status`.
     pub fn status(&self, node: usize) -> Result<Value> {
@@ -196,7 +199,8 @@ impl Cluster {
         }
         let status = self.status(node)?;
         if let Some(reason) = status["quarantined"].as_str() {
-            let response = self.admin_request(node, "POST", "/v1/rebuild", "{}", STATUS_TIMEOUT)?;
+            let response =
+                self.admin_request(node, "POST", "/v1/rebuild", "{}", REBUILD_TIMEOUT)?;
             // A repeated request is refused, because the data has already been moved aside.
             if response.status == 200 {
                 println!("    {} is quarantined: {reason}; rebuilt", node_name(node));

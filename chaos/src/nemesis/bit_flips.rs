@@ -65,10 +65,11 @@ impl BitFlip {
         let mut candidates = list_files(&data_dir.join(dir))?;
         candidates.retain(|file| {
             let file_name = file.file_name().unwrap_or_default().to_string_lossy();
-            // Skip RocksDB's diagnostic logs, lock file and options files, whose contents the node
-            // does not depend on.
+            // Skip the scrub's schedule and RocksDB's diagnostic logs, lock file and options files,
+            // whose contents no job depends on.
             let is_read = !file_name.starts_with("LOG")
                 && file_name != "LOCK"
+                && file_name != "scrub"
                 && !file_name.starts_with("OPTIONS");
             is_read && fs::metadata(file).is_ok_and(|metadata| metadata.len() > 0)
         });
