@@ -188,16 +188,19 @@ pub struct SessionJobs {
 }
 
 impl SessionJobs {
-    /// Returns whether the session has a reservation. One that has expired in another group is
+    /// Returns whether the session has a reservation in another group. One that has expired is
     /// noticed only by a later call.
-    pub async fn any(&self) -> bool {
-        if let Some(routing) = &self.routing {
-            let (sender, has_remote_jobs) = oneshot::channel();
-            routing.send(RouterInput::CheckRemoteJobs(sender));
-            if has_remote_jobs.await != Ok(false) {
-                return true;
-            }
-        }
+    pub async fn any_remote(&self) -> bool {
+        let Some(routing) = &self.routing else {
+            return false;
+        };
+        let (sender, has_remote_jobs) = oneshot::channel();
+        routing.send(RouterInput::CheckRemoteJobs(sender));
+        has_remote_jobs.await != Ok(false)
+    }
+
+    /// Returns whether the session has a reservation in this node's group.
+    pub fn any_local(&self) -> bool {
         let mut without_jobs = vec![self.id];
         self.context.retain_without_jobs(&mut without_jobs);
         without_jobs.is_empty()

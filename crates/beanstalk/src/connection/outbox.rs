@@ -247,12 +247,22 @@ impl Outbox {
         self.proxied_address.get_or_init(|| address);
     }
 
-    /// Sends a line to a proxy, after the replies so far. A heartbeat is dropped if other output is
-    /// waiting, so that a proxy that does not read causes no growth.
+    /// Sends a line to a proxy, after the replies so far.
     pub(crate) fn send_notice(&self, notice: &Notice) {
-        let state = self.state.lock();
-        if state.buffer.is_empty() || !matches!(notice, Notice::Heartbeat(..)) {
-            self.write(state, |_, scratch| notice.encode(scratch));
+        self.write(self.state.lock(), |_, scratch| notice.encode(scratch));
+    }
+
+    /// Sends a heartbeat unless other output is waiting, so that a proxy that does not read causes
+    /// no growth.
+    ///
+    /// During a slow fetch, that silence moves the session to another node. A session with a job of
+    /// another group cannot move and would lose the job, so its heartbeats continue.
+    pub(crate) fn send_heartbeat(&self, heartbeat: &Notice, has_remote_jobs: bool) {
+        let mut state = self.state.lock();
+        if state.buffer.is_empty() {
+            self.write(state, |_, scratch| heartbeat.encode(scratch));
+        } else if has_remote_jobs {
+            state.buffer.write_during_fetch(heartbeat);
         }
     }
 

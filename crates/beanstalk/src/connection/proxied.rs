@@ -252,12 +252,13 @@ async fn send_notices(
             let interval = Duration::from_millis(HEARTBEAT_INTERVAL_MS);
             if has_jobs {
                 sleep(interval - JOB_CHECK_LEAD).await;
-                jobs.any().await;
+                jobs.any_remote().await;
                 sleep(JOB_CHECK_LEAD).await;
             } else {
                 sleep(interval).await;
             }
-            has_jobs = jobs.any().await;
+            let has_remote_jobs = jobs.any_remote().await;
+            has_jobs = has_remote_jobs || jobs.any_local();
             let read_bytes = *waiting_at.lock();
             // This comes last, because the report of a node that has fenced itself is wrong.
             if let Some(heartbeat) = node.heartbeat() {
@@ -265,7 +266,7 @@ async fn send_notices(
                     has_jobs,
                     read_bytes,
                 };
-                outbox.send_notice(&Notice::Heartbeat(heartbeat, Some(report)));
+                outbox.send_heartbeat(&Notice::Heartbeat(heartbeat, Some(report)), has_remote_jobs);
             }
         }
     };

@@ -13,7 +13,7 @@ use std::{
 use bytes::{Buf as _, Bytes, BytesMut};
 use trellis_node::{Budget, Permit, SessionReply};
 use trellis_types::limits;
-use trellis_wire::beanstalk::Reply;
+use trellis_wire::beanstalk::{Reply, proxy::Notice};
 
 use crate::{
     allowance::Allowance,
@@ -50,9 +50,11 @@ pub(crate) struct WriteBuffer {
     written_body_bytes: usize,
     /// Whether the connection has made progress since the last call of [`Self::take_progress`].
     progressed: bool,
-    /// The size of the bodies that were removed from the front to be read from disk. Nothing may be
+    /// The size of the bodies that were removed from the front to be read from disk. No reply may be
     /// written until they are back.
     fetching_bytes: Option<usize>,
+    /// What the socket has not accepted from [`Self::write_during_fetch`].
+    unwritten_notice: BytesMut,
     /// The unwritten bytes of the latest fetch, which are at the front.
     fetched_bytes: usize,
     /// Held until `fetched_bytes` are written.
@@ -119,6 +121,7 @@ impl WriteBuffer {
             written_body_bytes: 0,
             progressed: false,
             fetching_bytes: None,
+            unwritten_notice: BytesMut::new(),
             fetched_bytes: 0,
             fetch_permit: None,
             allowance,
@@ -384,8 +387,29 @@ impl WriteBuffer {
         }
     }
 
+    /// Writes `notice` ahead of the replies that are being fetched, or finishes the previous
+    /// notice. Does nothing outside a fetch, when a reply may be partly written.
+    pub(crate) fn write_during_fetch(&mut self, notice: &Notice) {
+        if self.fetching_bytes.is_none() {
+            return;
+        }
+        if self.unwritten_notice.is_empty() {
+            notice.encode(&mut self.unwritten_notice);
+        }
+        // After an error, TLS needs the same bytes again. A lasting error fails the next flush.
+        if let Some(socket) = &self.socket
+            && let Ok(count) = socket.try_write(&self.unwritten_notice)
+        {
+            self.unwritten_notice.advance(count);
+        }
+    }
+
     /// Puts the fetched replies back at the front.
-    pub(crate) fn complete_fetch(&mut self, chunks: Vec<WriteChunk>, permit: Permit) {
+    pub(crate) fn complete_fetch(&mut self, mut chunks: Vec<WriteChunk>, permit: Permit) {
+        let notice = std::mem::take(&mut self.unwritten_notice);
+        if !notice.is_empty() {
+            chunks.insert(0, WriteChunk::Encoded(notice));
+        }
         self.bytes -= self.fetching_bytes.take().unwrap_or(0);
         self.fetched_bytes = chunks.iter().map(WriteChunk::bytes).sum();
         self.fetch_permit = Some(permit);
@@ -420,10 +444,46 @@ impl WriteBuffer {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::UnixStream;
+    use tokio::{io::AsyncReadExt as _, net::UnixStream};
 
     use super::*;
     use crate::allowance::AllowancePool;
+
+    #[tokio::test]
+    async fn notices_pass_a_fetch_and_do_not_accumulate() {
+        let (stream, mut client) = UnixStream::pair().expect("a socket pair");
+        let socket = Arc::new(Socket::Unix(stream));
+        let allowance = AllowancePool::new(0, 0).allowance();
+        let mut buffer = WriteBuffer::new(Arc::clone(&socket), allowance);
+        socket.writable().await.expect("an open socket");
+        // This one is dropped, because no fetch has begun.
+        buffer.write_during_fetch(&Notice::Spare);
+
+        buffer.begin_fetch(FETCH_BYTES_MAX);
+        let mut written = 0;
+        // The last notice finds the socket full, and the next one is dropped.
+        while buffer.unwritten_notice.is_empty() {
+            buffer.write_during_fetch(&Notice::Leave);
+            written += 1;
+            assert!(written < 1_000_000, "the socket never became full");
+        }
+        assert!(written > 1, "no notice was written during the fetch");
+        buffer.write_during_fetch(&Notice::Spare);
+
+        let reply = "FOUND 1 1\r\nx\r\n";
+        buffer.complete_fetch(vec![WriteChunk::Encoded(reply.into())], Permit::default());
+        let writing = tokio::spawn(async move {
+            while !buffer.is_empty() {
+                socket.writable().await.expect("an open socket");
+                buffer.flush().expect("an open socket");
+            }
+            buffer.bytes()
+        });
+        let mut received = String::new();
+        client.read_to_string(&mut received).await.expect("text");
+        assert_eq!(received, "LEAVE\r\n".repeat(written) + reply);
+        assert_eq!(writing.await.expect("no panic"), 0);
+    }
 
     #[tokio::test]
     async fn unread_statistics_count_as_up_to_one_full_pipeline() {
