@@ -61,7 +61,7 @@ enum Body<T> {
 pub(crate) struct Reply<T> {
     body: Body<T>,
     version: Option<u64>,
-    permit: Option<Permit>,
+    permits: Vec<Permit>,
     leases: Option<NewLeases>,
 }
 
@@ -81,7 +81,7 @@ impl<T> Reply<T> {
         Self {
             body,
             version: None,
-            permit: None,
+            permits: Vec::new(),
             leases: None,
         }
     }
@@ -94,11 +94,9 @@ impl<T: Serialize> Reply<T> {
     }
 
     /// Counts the response against the memory budget until it is sent.
-    pub(crate) fn with_permit(self, permit: Permit) -> Self {
-        Self {
-            permit: Some(permit),
-            ..self
-        }
+    pub(crate) fn with_permit(mut self, permit: Permit) -> Self {
+        self.permits.push(permit);
+        self
     }
 
     /// Attaches the leases that the response grants, so that a node that forwarded the request can
@@ -129,9 +127,9 @@ impl<T: Serialize> Reply<T> {
         if let Some(leases) = self.leases {
             response.extensions_mut().insert(leases);
         }
-        match self.permit {
-            Some(permit) => response.map(|body| permit.attach(body)),
-            None => response,
+        for permit in self.permits {
+            response = response.map(|body| permit.attach(body));
         }
+        response
     }
 }

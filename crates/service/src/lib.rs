@@ -65,7 +65,7 @@ pub use queues::page::{QueueFilter, QueueOrder, QueuePage, list_page};
 pub use queues::settings::{check_dead_letter_queue, update_queue, wait_for_settings};
 pub use queues::share::claim_queue;
 pub use queues::status::add_statuses;
-pub use routing::fan_out::{GROUP_TIMEOUT, query_other_groups};
+pub use routing::fan_out::{GROUP_TIMEOUT, query_other_groups, query_other_lists};
 pub use routing::forward::{Forwarding, RequestKind};
 pub use routing::placement::{check_owner, check_same_group, is_final_without_routing};
 pub use stats::health::QueueHealth;

@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// How long a request waits for response memory before it is refused.
-const RESPONSE_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 
 /// The longest time that a step of a bulk action waits for storage to catch up. The wait is limited
 /// because ordinary traffic may keep storage behind indefinitely.
@@ -66,6 +66,7 @@ struct Shared {
     level: AtomicU32,
     capacity: Capacity,
     responses: Budget,
+    remote_lists: Budget,
     waits: Budget,
     connections: Budget,
     pool: Pool,
@@ -128,6 +129,7 @@ impl LocalQueues {
             level: AtomicU32::new(1),
             capacity,
             responses: Budget::new(capacity.share_bytes),
+            remote_lists: Budget::with_shares(capacity.share_bytes / 2, 1),
             waits: Budget::new(capacity.waits),
             // A client's share is 7/8 of the connections, because all workers often use the same
             // token.
@@ -550,6 +552,12 @@ impl LocalQueues {
             .reserve(queue, bytes, RESPONSE_WAIT)
             .await;
         permit.ok_or_else(|| Overload::Responses.refuse(&format_args!("queue {queue}")))
+    }
+
+    /// The budget for large lists from other groups. No forwarded request needs it, so two groups
+    /// cannot wait for each other.
+    pub(crate) fn remote_list_budget(&self) -> &Budget {
+        &self.shared.remote_lists
     }
 
     /// Reserves memory for a list before it is built. All clients use one share for each `list`, so

@@ -14,7 +14,7 @@ use crate::{
     budget::Permit,
     context::{Context, Reply},
     local::{LocalQueues, StateView},
-    routing::fan_out::GROUP_TIMEOUT,
+    routing::fan_out::query_other_lists,
 };
 
 const LIMIT_MAX: u32 = 100;
@@ -26,9 +26,14 @@ pub(crate) async fn list(
     let Request { query, .. } = request;
     let limit = check_range("limit", query.limit.unwrap_or(LIMIT_MAX), 1..=LIMIT_MAX)? as usize;
     // The other groups come first. Two groups that held their permits would wait for each other.
-    let (other_pages, silent_groups) = cx.query_other_groups::<Schedules>(GROUP_TIMEOUT).await;
+    let (other_pages, remote_permit) =
+        query_other_lists::<Schedules>(cx.local, cx.caller, cx.raw).await?;
     let (mut all, permit) = list_local(cx.local, query, limit).await?;
-    for other in other_pages {
+    for (group, other) in other_pages {
+        let Some(other) = other else {
+            all.silent_groups.push(group);
+            continue;
+        };
         all.schedules.extend(other.schedules);
         all.schedules.sort_by(|a, b| a.name.cmp(&b.name));
         let more = all.next.is_some() || other.next.is_some() || all.schedules.len() > limit;
@@ -36,8 +41,8 @@ pub(crate) async fn list(
         let last = all.schedules.last().map(|last| last.name.clone());
         all.next = last.filter(|_| more);
     }
-    all.silent_groups = silent_groups;
-    Ok(Reply::from(all).with_permit(permit))
+    let reply = Reply::from(all).with_permit(permit);
+    Ok(reply.with_permit(remote_permit.unwrap_or_default()))
 }
 
 async fn list_local(

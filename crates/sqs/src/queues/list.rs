@@ -3,7 +3,7 @@
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use trellis_api::tokens::Access;
-use trellis_service::{GROUP_TIMEOUT, query_other_groups};
+use trellis_service::query_other_lists;
 use trellis_types::TubeName;
 
 use super::lookup;
@@ -64,10 +64,9 @@ pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List
         return Ok(List::Names(names));
     }
     lookup::check_level(cx.local).await?;
-    let (groups, raw) = (cx.local.node()?.groups(), cx.to_forwarded());
-    for (group, found) in
-        query_other_groups::<Vec<String>>(groups, cx.caller, &raw, GROUP_TIMEOUT).await
-    {
+    let raw = cx.to_forwarded();
+    let (lists, _permit) = query_other_lists::<Vec<String>>(cx.local, cx.caller, &raw).await?;
+    for (group, found) in lists {
         // Fail if a group is missing, because a partial list would make tools believe that queues
         // were deleted.
         let unavailable = || {

@@ -155,7 +155,11 @@ impl Sizes {
         let connections = self.connections_max.min(limits::CONNECTIONS_MAX_DEFAULT);
         [
             // Responses and results take two shares each, scans one, and their cache four.
-            ("HTTP responses and searches", 9 * self.http.share_bytes),
+            // Lists from other shards take half a share.
+            (
+                "HTTP responses and searches",
+                19 * self.http.share_bytes / 2,
+            ),
             ("Webhook requests", self.webhook_bytes),
             ("Bodies from other shards", self.remote_body_bytes),
             ("Incoming beanstalkd commands", self.read_ahead_bytes),
