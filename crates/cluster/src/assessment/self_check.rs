@@ -95,7 +95,8 @@ pub(super) fn own_warnings(context: &ClusterContext) -> Vec<Warning> {
             WarningKind::MembersAwaited,
             format!("this restored or recovered cluster still awaits {awaited}"),
             format!(
-                "start each with an empty data directory; if one is running but does not join, stop it and run \
+                "start each with an empty data directory; one that is running but does not join may be serving the \
+                 same jobs, which shows only if its peer TLS settings match; back up any jobs it has, stop it and run \
                  `trellis rebuild` on its directory; remove from initial_members those that will not return ({})",
                 manual_link("docs/operations/backup.md")
             ),
