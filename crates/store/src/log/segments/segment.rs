@@ -18,9 +18,10 @@ const TEMP_EXTENSION: &str = "new";
 /// A new segment is synced after each this many bytes of zeros, so that a concurrent sync of the
 /// log does not have to wait for the whole file.
 const ZERO_FILL_SYNC_BYTES: usize = 1024 * 1024;
-/// The size of each write of zeros with `O_DIRECT`, and of its buffer. A concurrent write of the
-/// log may have to wait for one such write.
-const ZERO_FILL_DIRECT_BYTES: usize = 256 * 1024;
+/// The size of each write of zeros with `O_DIRECT`, and of its buffer. After each write, the
+/// thread waits for the disk and then for a core. With smaller writes, a busy log fills its segment
+/// before the next one is ready.
+const ZERO_FILL_DIRECT_BYTES: usize = ZERO_FILL_SYNC_BYTES;
 /// The size of each write of zeros without `O_DIRECT`. The page cache may keep a large write in one
 /// folio, and would then write back the whole folio whenever one sector changes.
 const ZERO_FILL_BUFFERED_BYTES: usize = 4096;
