@@ -172,6 +172,9 @@ impl Peers {
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true)
+            // Data that was in transit when its response was dropped can count as an error. The
+            // count never falls, so any limit would eventually end all calls on the connection.
+            .http2_max_local_error_reset_streams(None)
             .initial_stream_window_size(stream_window)
             .initial_connection_window_size(connection_window);
         Ok(PeerChannel::new(
