@@ -7,13 +7,18 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use rand::rngs::StdRng;
-use trellis_testkit::network::{Filter, Hook};
 
 use super::{InjectedFault, Nemesis, files::wait_for_rejection};
-use crate::cluster::{Cluster, READY_TIMEOUT, host, node_name, peer_address, wait_until};
+use crate::cluster::{Cluster, READY_TIMEOUT, node_name, peer_address, wait_until};
 
 /// How long a membership change may take while a node is down.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a hanging sync blocks a removal. A node exits if a sync takes 10 s.
+const BLOCKED_TIME: Duration = Duration::from_secs(4);
+
+/// What a leader logs when it finds a joint configuration, which the status does not show.
+const RESUMED_CHANGE: &str = "completing an interrupted change";
 
 /// Changes the node's command line so that its next start joins the current group instead of
 /// bootstrapping.
@@ -114,8 +119,17 @@ impl Nemesis for AddMember {
     }
 }
 
-/// Removes a follower while the leader receives nothing from the other follower. The removed node
-/// then rejoins with an empty data directory.
+/// Counts how often `nodes` have logged [`RESUMED_CHANGE`] since their latest starts.
+fn count_resumed_changes(cluster: &Cluster, nodes: &[usize]) -> usize {
+    nodes
+        .iter()
+        .map(|node| cluster.log(*node).matches(RESUMED_CHANGE).count())
+        .sum()
+}
+
+/// Removes a follower while the other follower's syncs hang, and kills the leader in the joint
+/// configuration. The next leader must complete the change without a second request. The removed
+/// node then rejoins with an empty data directory.
 #[derive(Debug)]
 pub(super) struct RemoveMember;
 
@@ -128,61 +142,35 @@ impl Nemesis for RemoveMember {
             .into_iter()
             .find(|node| *node != victim && *node != leader)
             .context("no third node")?;
-        // Otherwise the leader would notice the partition during the drain, and refuse the change.
+        // Otherwise the removal could still be waiting for the drain when the leader is killed.
         cluster.admin_request(victim, "POST", "/v1/drain?wait=5", "{}", CHANGE_TIMEOUT)?;
         wait_until(CHANGE_TIMEOUT, "the node is drained", || {
             let status = cluster.status(victim)?;
             ensure!(status["drain"] == "drained", "{status}");
             Ok(())
         })?;
-        let filter = {
-            let rules: Vec<Vec<String>> = cluster
-                .peer_ips(third)
-                .into_iter()
-                .map(|ip| {
-                    ["-s", &ip.to_string(), "-j", "DROP"]
-                        .map(str::to_owned)
-                        .into()
-                })
-                .collect();
-            Filter::install(
-                cluster.network()?,
-                host(leader),
-                Hook::Input,
-                "remove",
-                &rules,
-            )?
-        };
-        // The new configuration consists of the leader and the third node, so this leader cannot
-        // complete the change without the third node's acknowledgements.
+        // The leader's count is left out, because its restart resets it.
+        let resumed_before = count_resumed_changes(cluster, &[victim, third]);
+        // The joint configuration cannot commit until the third node has synced it. A partition
+        // would not do, because the leader refuses the removal unless that node answers a hello.
+        cluster.disk(third)?.send("on sync hang 60 path=*log/*")?;
         let path = format!("/v1/members/{}?force=true", node_name(victim));
-        let first_attempt =
-            cluster.admin_request(leader, "DELETE", &path, "", Duration::from_secs(4));
-        let dropped = filter.matched_packets(cluster.network()?)?;
-        filter.remove(cluster.network()?)?;
-        if dropped == 0 {
-            bail!("no packet was dropped");
+        let response = cluster.admin_request(leader, "DELETE", &path, "", BLOCKED_TIME);
+        cluster.kill(leader)?;
+        cluster.disk(third)?.send("off all")?;
+        cluster.start(leader)?;
+        if let Ok(response) = response {
+            bail!("the removal was not blocked: {response:?}");
         }
-        let first_result = first_attempt.map_or_else(
-            |item| item.to_string(),
-            |item| format!("{} {}", item.status, item.body),
-        );
-        // The first attempt may have succeeded whatever its response, so check before retrying.
-        let is_removed = |cluster: &mut Cluster| {
-            let leader = cluster.current_leader()?.0;
-            let status = cluster.status(leader).ok()?;
-            let members = status["members"].as_array()?.clone();
-            Some(
-                !members
-                    .iter()
-                    .any(|item| item["name"] == node_name(victim).as_str()),
-            )
-        };
-        if is_removed(cluster) == Some(true) {
-            cluster.set_member(victim, false);
-        } else {
-            remove_member(cluster, victim, true)?;
-        }
+        wait_until(CHANGE_TIMEOUT, "a leader resumes the removal", || {
+            let resumed = count_resumed_changes(cluster, &[victim, third, leader]);
+            ensure!(
+                resumed > resumed_before,
+                "no node has logged `{RESUMED_CHANGE}`"
+            );
+            Ok(())
+        })?;
+        cluster.set_member(victim, false);
         wait_for_rejection(cluster, victim)?;
         let data = cluster.data_dir(victim);
         fs::remove_dir_all(&data)?;
@@ -190,10 +178,11 @@ impl Nemesis for RemoveMember {
         cluster.start(victim)?;
         cluster.set_member(victim, true);
         let observation = format!(
-            "{dropped} packets dropped; removing {}: {first_result}",
+            "{} was killed in a joint configuration, and the next leader removed {}",
+            node_name(leader),
             node_name(victim)
         );
-        Ok(InjectedFault::new([victim, third], observation))
+        Ok(InjectedFault::new([victim, third, leader], observation))
     }
 
     fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
