@@ -5,6 +5,7 @@ use std::{fs, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
 use serde_json::Value;
+use trellis_checker::history::NodeEvent;
 use trellis_testkit::admin::http_request;
 
 use super::{InjectedFault, OneShotNemesis};
@@ -52,6 +53,7 @@ impl OneShotNemesis for Recover {
             }
             cluster.start(*node)?;
         }
+        cluster.record_event(survivor, NodeEvent::Recovered);
         cluster.wait_until_ready(READY_TIMEOUT)?;
         let api = cluster.api_config()?.addresses[survivor];
         let resume_response = http_request(

@@ -4,7 +4,7 @@ use trellis_types::{GroupId, JobId};
 
 use crate::{
     Coverage, Finding, Invariant, Run, display,
-    history::{Call, MILLI, Nanos, Reply, SECOND},
+    history::{Call, MILLI, Nanos, NodeEvent, Reply, SECOND},
     partition::Partition,
 };
 
@@ -104,7 +104,10 @@ fn check_ages(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Opti
             // The age does not advance while the log is stalled.
             let group = JobId(job.params.id).group();
             let stalls = run.stalls_of(&[group]);
-            let next_second_due = stalls.postpone(put_at.saturating_add(age_max));
+            let downtime = recovery_downtime(run, group, put.invoked_at, op.completed_at);
+            coverage.excuse_one("of job ages: a recovery stopped time", downtime > 0);
+            let next_second_due =
+                stalls.postpone(put_at.saturating_add(age_max).saturating_add(downtime));
             if age_min > elapsed_max || next_second_due.saturating_add(late) < op.invoked_at {
                 let description = format!(
                     "job {} is {} s old, but between {:.3} s and {:.3} s have passed since its put",
@@ -128,6 +131,29 @@ fn check_ages(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Opti
         .conditions
         .insert("job ages".to_owned(), ages_checked);
     None
+}
+
+/// Returns how much cluster time `group` may have lost in its recoveries between `from` and `to`.
+///
+/// Unlike a restart or a restore, a recovery continues from the time of the survivor's last write.
+/// If the survivor is killed at 10 s and commits again at 18 s, older jobs stay 8 s too young.
+fn recovery_downtime(run: &Run, group: GroupId, from: Nanos, to: Nanos) -> Nanos {
+    let mut downtime = 0;
+    for (recovered_at, survivor, event) in &run.node_events {
+        let is_relevant = *event == NodeEvent::Recovered
+            && (from..to).contains(recovered_at)
+            && run.groups.group_of(survivor) == Some(group);
+        if !is_relevant {
+            continue;
+        }
+        let kill = run.node_events.iter().rfind(|(time, node, event)| {
+            *event == NodeEvent::Killed && node == survivor && time <= recovered_at
+        });
+        if let Some((killed_at, ..)) = kill {
+            downtime += run.stalls_of(&[group]).postpone(*recovered_at) - *killed_at;
+        }
+    }
+    downtime
 }
 
 fn seconds(time: Nanos) -> f64 {

@@ -19,6 +19,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         let intervals = disk_failures.entry(node).or_default();
         match event {
             NodeEvent::DiskFailed => intervals.push((*time, Nanos::MAX)),
+            NodeEvent::Recovered => {}
             NodeEvent::Started | NodeEvent::Killed => {
                 if let Some((_, to)) = intervals.last_mut() {
                     *to = (*to).min(*time);

@@ -119,7 +119,7 @@ fn majority_outages(run: &Run, group: GroupId) -> Vec<(Nanos, Nanos)> {
         match event {
             NodeEvent::Killed => alive.remove(node),
             NodeEvent::Started => alive.insert(node),
-            NodeEvent::DiskFailed => false,
+            NodeEvent::DiskFailed | NodeEvent::Recovered => false,
         };
         if alive_before >= majority && alive.len() < majority {
             outages.push((*time, Nanos::MAX));

@@ -267,6 +267,8 @@ pub enum NodeEvent {
     Killed,
     /// From now on, the node's writes and syncs fail.
     DiskFailed,
+    /// The node has just been started as the survivor of `trellis recover`.
+    Recovered,
 }
 
 /// The jobs and tubes that one node reports through its beanstalkd port at the end of a run.

@@ -149,6 +149,7 @@ impl Run {
                         NodeEvent::Killed | NodeEvent::DiskFailed => {
                             down_since.entry(node.clone()).or_insert(t);
                         }
+                        NodeEvent::Recovered => {}
                     }
                     run.node_events.push((t, node, event));
                 }

@@ -2,7 +2,7 @@
 
 use trellis_checker::{
     Invariant::{self, *},
-    history::{Call, JobState, Reply},
+    history::{Call, JobState, NodeEvent, Reply},
 };
 use trellis_types::Seconds;
 
@@ -101,6 +101,35 @@ fn a_stall_may_freeze_the_age_of_a_job() {
         (stats_job(1), Reply::JobStats(reported))
     };
     assert_only_a_stall_excuses(put_job, observe, I12);
+}
+
+#[test]
+fn only_a_recovery_takes_its_downtime_off_the_age_of_an_older_job() {
+    // The downtime lasts from 10 s to 18 s. A restore has the same fault number as a recovery.
+    let restored = |put_at: u64, read_at: u64, age: u64| {
+        let reported = Reply::JobStats(stats(1, JobState::Ready, age, 0, 0));
+        let mut fixture = Fixture::new();
+        fixture
+            .fault_of(47, &["n3"], 10_000, 25_000)
+            .node_event("n3", 10_000, NodeEvent::Killed)
+            .node_event("n3", 18_000, NodeEvent::Started)
+            .op(1, put_at, put_at + 10, put("a", 1, 0, 10), inserted(1))
+            .op(2, read_at, read_at + 10, stats_job(1), reported);
+        fixture
+    };
+    let recovered = |put_at: u64, read_at: u64, age: u64| {
+        let mut fixture = restored(put_at, read_at, age);
+        fixture.node_event("n3", 18_000, NodeEvent::Recovered);
+        fixture
+    };
+    recovered(1_000, 31_000, 22).assert_passes();
+    restored(1_000, 31_000, 22).assert_violates(I12);
+    // The job has lost more than the downtime, or is older than it can be.
+    recovered(1_000, 31_000, 20).assert_violates(I12);
+    recovered(1_000, 31_000, 31).assert_violates(I12);
+    // The job was read before the downtime, or put after it.
+    recovered(1_000, 9_000, 6).assert_violates(I12);
+    recovered(19_000, 31_000, 10).assert_violates(I12);
 }
 
 #[test]

@@ -185,7 +185,7 @@ impl<'a> Timeline<'a> {
                 Change::Process(NodeEvent::Started) => {
                     down.remove(node);
                 }
-                Change::Process(NodeEvent::DiskFailed) => {}
+                Change::Process(NodeEvent::DiskFailed | NodeEvent::Recovered) => {}
                 Change::Sampled { is_ready } => {
                     if is_ready {
                         if recovering.remove(node) {
