@@ -18,13 +18,15 @@ const TEMP_EXTENSION: &str = "new";
 /// A new segment is synced after each this many bytes of zeros, so that a concurrent sync of the
 /// log does not have to wait for the whole file.
 const ZERO_FILL_SYNC_BYTES: usize = 1024 * 1024;
-/// The size of each write of zeros with `O_DIRECT`, and of its buffer. After each write, the
-/// thread waits for the disk and then for a core. With smaller writes, a busy log fills its segment
-/// before the next one is ready.
+/// The size of each write of zeros with `O_DIRECT`, and of its buffer. Each write waits for the
+/// disk, so there is only one for each sync.
 const ZERO_FILL_DIRECT_BYTES: usize = ZERO_FILL_SYNC_BYTES;
 /// The size of each write of zeros without `O_DIRECT`. The page cache may keep a large write in one
 /// folio, and would then write back the whole folio whenever one sector changes.
 const ZERO_FILL_BUFFERED_BYTES: usize = 4096;
+/// `O_DIRECT` requires only that a buffer is aligned to a sector. But a virtual disk can take more
+/// than twice as long if the buffer starts inside a page, and a busy log then waits for segments.
+const BUFFER_ALIGNMENT: usize = 4096;
 
 /// The location of a segment file that is to be created.
 #[derive(Clone, Copy)]
@@ -153,7 +155,7 @@ impl Segment {
     }
 }
 
-/// A buffer whose address is a multiple of the sector size, as `O_DIRECT` requires.
+/// A buffer for `O_DIRECT`, whose address is a multiple of [`BUFFER_ALIGNMENT`].
 #[derive(Default)]
 pub(super) struct AlignedBuffer {
     memory: Vec<u8>,
@@ -163,7 +165,7 @@ pub(super) struct AlignedBuffer {
 impl AlignedBuffer {
     pub(super) fn new(size: usize) -> Self {
         Self {
-            memory: vec![0; size + SECTOR_BYTES],
+            memory: vec![0; size + BUFFER_ALIGNMENT],
             size,
         }
     }
@@ -172,8 +174,8 @@ impl AlignedBuffer {
         let start = self
             .memory
             .as_ptr()
-            .align_offset(SECTOR_BYTES)
-            .min(SECTOR_BYTES);
+            .align_offset(BUFFER_ALIGNMENT)
+            .min(BUFFER_ALIGNMENT);
         let end = (start + self.size).min(self.memory.len());
         &mut self.memory[start..end]
     }
@@ -240,6 +242,16 @@ mod tests {
         rustix::fs::fcntl_getfl(file)
             .unwrap()
             .contains(OFlags::DIRECT)
+    }
+
+    #[test]
+    fn a_buffer_starts_at_a_page_and_has_its_full_size() {
+        let sizes = (1..=16).map(|sectors| sectors * SECTOR_BYTES);
+        let buffers: Vec<_> = sizes.map(AlignedBuffer::new).collect();
+        for mut buffer in buffers {
+            assert_eq!(buffer.as_mut_slice().as_ptr().addr() % 4096, 0);
+            assert_eq!(buffer.as_mut_slice().len(), buffer.size());
+        }
     }
 
     #[test]
