@@ -50,8 +50,8 @@ pub(crate) struct WriteBuffer {
     written_body_bytes: usize,
     /// Whether the connection has made progress since the last call of [`Self::take_progress`].
     progressed: bool,
-    /// The size of the bodies that were removed from the front to be read from disk. No reply may be
-    /// written until they are back.
+    /// The size of the bodies that were removed from the front to be read from disk. No reply may
+    /// be written until they are back.
     fetching_bytes: Option<usize>,
     /// What the socket has not accepted from [`Self::write_during_fetch`].
     unwritten_notice: BytesMut,
