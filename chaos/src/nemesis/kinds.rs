@@ -191,7 +191,7 @@ pub const NEMESIS_KINDS: &[NemesisKind] = &[
     NemesisKind::new("flip-snapshot", 35, "a bit flips in the middle of a file of a node's snapshot", || Box::new(bit_flips::BitFlip::snapshot())),
     NemesisKind::new("stale-disk", 37, "a node restarts with a stale copy of its data directory", || Box::new(files::StaleDataDir::default())),
     NemesisKind::new("member-add", 40, "a fourth node joins while the leader is killed", || Box::new(members::AddMember::default())),
-    NemesisKind::new("member-remove", 40, "the leader is killed in the joint configuration of a removal", || Box::new(members::RemoveMember)).faulty_disks().outage(),
+    NemesisKind::new("member-remove", 40, "the leader is killed before a removal is committed", || Box::new(members::RemoveMember)).faulty_disks().outage(),
     NemesisKind::new("member-returns", 41, "a removed node restarts with its old data directory", || Box::new(members::RemovedMemberReturns::default())),
     NemesisKind::new("folder-deleted", 42, "a node restarts with an empty data directory and the same name", || Box::new(files::DeletedDataDir::default())),
     NemesisKind::new("rolling-restart", 43, "all nodes restarted one after the other, each when the one before is ready", || Box::new(restarts::RollingRestart)),

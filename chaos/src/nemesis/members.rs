@@ -17,9 +17,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a hanging sync blocks a removal. A node exits if a sync takes 10 s.
 const BLOCKED_TIME: Duration = Duration::from_secs(4);
 
-/// What a leader logs when it finds a joint configuration, which the status does not show.
-const RESUMED_CHANGE: &str = "completing an interrupted change";
-
 /// Changes the node's command line so that its next start joins the current group instead of
 /// bootstrapping.
 pub(super) fn configure_to_join(cluster: &mut Cluster, node: usize) {
@@ -119,17 +116,17 @@ impl Nemesis for AddMember {
     }
 }
 
-/// Counts how often `nodes` have logged [`RESUMED_CHANGE`] since their latest starts.
-fn count_resumed_changes(cluster: &Cluster, nodes: &[usize]) -> usize {
-    nodes
-        .iter()
-        .map(|node| cluster.log(*node).matches(RESUMED_CHANGE).count())
-        .sum()
+/// Whether the latest membership in `node`'s log, committed or not, includes `member`.
+fn lists_member(cluster: &Cluster, node: usize, member: usize) -> Result<bool> {
+    let status = cluster.status(node)?;
+    let members = status["members"]
+        .as_array()
+        .with_context(|| format!("no members in {status}"))?;
+    Ok(members.iter().any(|row| row["name"] == node_name(member)))
 }
 
-/// Removes a follower while the other follower's syncs hang, and kills the leader in the joint
-/// configuration. The next leader must complete the change without a second request. The removed
-/// node then rejoins with an empty data directory.
+/// Removes a follower while the other follower's syncs hang, and kills the leader before the
+/// removal is committed. The removed node then rejoins with an empty data directory.
 #[derive(Debug)]
 pub(super) struct RemoveMember;
 
@@ -149,28 +146,21 @@ impl Nemesis for RemoveMember {
             ensure!(status["drain"] == "drained", "{status}");
             Ok(())
         })?;
-        // The leader's count is left out, because its restart resets it.
-        let resumed_before = count_resumed_changes(cluster, &[victim, third]);
-        // The joint configuration cannot commit until the third node has synced it. A partition
-        // would not do, because the leader refuses the removal unless that node answers a hello.
+        // The removal cannot commit until the third node has synced it. A partition would not do,
+        // because the leader refuses the removal unless that node answers a hello.
         cluster.disk(third)?.send("on sync hang 60 path=*log/*")?;
         let path = format!("/v1/members/{}?force=true", node_name(victim));
         let response = cluster.admin_request(leader, "DELETE", &path, "", BLOCKED_TIME);
+        let is_still_listed = lists_member(cluster, leader, victim);
         cluster.kill(leader)?;
         cluster.disk(third)?.send("off all")?;
         cluster.start(leader)?;
         if let Ok(response) = response {
             bail!("the removal was not blocked: {response:?}");
         }
-        wait_until(CHANGE_TIMEOUT, "a leader resumes the removal", || {
-            let resumed = count_resumed_changes(cluster, &[victim, third, leader]);
-            ensure!(
-                resumed > resumed_before,
-                "no node has logged `{RESUMED_CHANGE}`"
-            );
-            Ok(())
-        })?;
-        cluster.set_member(victim, false);
+        ensure!(!is_still_listed?, "the leader did not append the removal");
+        // The removal is a single entry, which the next leader either commits or overwrites.
+        remove_member(cluster, victim, true)?;
         wait_for_rejection(cluster, victim)?;
         let data = cluster.data_dir(victim);
         fs::remove_dir_all(&data)?;
@@ -178,7 +168,7 @@ impl Nemesis for RemoveMember {
         cluster.start(victim)?;
         cluster.set_member(victim, true);
         let observation = format!(
-            "{} was killed in a joint configuration, and the next leader removed {}",
+            "{} was killed before it could commit the removal of {}",
             node_name(leader),
             node_name(victim)
         );
