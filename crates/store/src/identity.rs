@@ -3,9 +3,7 @@
 //! The identity is one named value in the log's segment files, so it is written atomically and is
 //! lost only together with the votes and entries. See design 7.2 and 12.
 
-use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,6 +14,7 @@ use trellis_types::{Epoch, NodeId};
 
 use crate::codec;
 use crate::failure::FailureLatch;
+use crate::location::Host;
 use crate::log::{LogEngine, LogOp, LogStore};
 use crate::{IdentityError, OpenError};
 
@@ -39,8 +38,8 @@ pub struct StoredIdentity {
     pub admits_initial_members: bool,
     /// The cluster that this node's cluster has replaced through a restore or a recovery.
     pub replaced_cluster: Option<ClusterId>,
-    /// Identifies the directory in which the node last ran. See [`Self::has_run_in`].
-    pub last_location: Option<String>,
+    /// Values that identify the directory in which the node last ran. See [`Self::has_run_in`].
+    pub last_location: Vec<String>,
     /// The node's cluster before [`crate::bind_copy`] changed it, until the node runs again.
     pub unbound_from: Option<ClusterId>,
 }
@@ -70,8 +69,8 @@ struct IdentityRecord {
     /// record, which they do at every start.
     #[prost(bool, tag = "9")]
     maintains_clock_file: bool,
-    #[prost(string, optional, tag = "10")]
-    last_location: Option<String>,
+    #[prost(string, repeated, tag = "10")]
+    last_location: Vec<String>,
     /// Encoded like `cluster`.
     #[prost(bytes = "vec", tag = "11")]
     unbound_from: Vec<u8>,
@@ -88,7 +87,7 @@ pub struct IdentityStore {
 }
 
 struct IdentityState {
-    location: Option<String>,
+    location: Vec<String>,
     engine: Arc<dyn LogEngine>,
     log: LogStore,
     failure: FailureLatch,
@@ -122,7 +121,7 @@ impl IdentityStore {
                     former_address: None,
                     admits_initial_members: false,
                     replaced_cluster: None,
-                    last_location: None,
+                    last_location: Vec::new(),
                     unbound_from: None,
                 };
                 write(engine.as_ref(), &generated).map_err(to_open_error)?;
@@ -130,7 +129,7 @@ impl IdentityStore {
             }
         };
         let state = IdentityState {
-            location: location(dir),
+            location: Host::current().locate(dir),
             engine,
             log,
             failure,
@@ -261,24 +260,11 @@ fn write(engine: &dyn LogEngine, identity: &StoredIdentity) -> io::Result<()> {
     engine.write(&[identity.to_log_op()])
 }
 
-/// Returns a value that differs between `dir` and its copies. A disk image has the same device and
-/// inode numbers on another machine, so the value includes the kernel's boot ID.
-fn location(dir: &Path) -> Option<String> {
-    let metadata = dir.metadata().ok()?;
-    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    Some(format!(
-        "{} {} {}",
-        boot_id.trim(),
-        metadata.dev(),
-        metadata.ino()
-    ))
-}
-
 impl StoredIdentity {
     /// Whether the node last ran in `dir` itself, so that `dir` is not a copy. Returns false if the
-    /// machine has restarted since, or if the node ran a release before 0.6.0.
+    /// node ran a release before 0.6.0, or if a machine without a machine ID has restarted since.
     pub fn has_run_in(&self, dir: &Path) -> bool {
-        self.last_location.is_some() && self.last_location == location(dir)
+        Host::current().is_at(dir, &self.last_location)
     }
 
     /// Returns the cluster that undoes every [`crate::bind_copy`] since the node last ran.

@@ -29,6 +29,7 @@ mod free_space;
 mod id_gap;
 mod identity;
 mod inspect;
+mod location;
 mod log;
 mod member_list;
 mod metrics;

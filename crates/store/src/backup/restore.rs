@@ -167,7 +167,7 @@ fn unpack<R: Read>(
         former_address: None,
         admits_initial_members: true,
         replaced_cluster: source_cluster(&header),
-        last_location: None,
+        last_location: Vec::new(),
         unbound_from: None,
     };
     let mut finish = || {
