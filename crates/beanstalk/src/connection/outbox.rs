@@ -45,6 +45,11 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a connection whose socket is full checks whether its client has stalled.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A `RESERVED` that has waited this long for a fetch is not sent if the cluster has ended its
+/// session. An earlier one is, because its worker can still finish the job on another connection
+/// (design 7.10).
+const STALE_RESERVATION_AGE: Duration = Duration::from_secs(1);
+
 /// Receives the replies of one connection and writes them to its socket, in order.
 pub(crate) struct Outbox {
     /// A second reference to the socket, so that a hang-up can be checked without locking `state`.
@@ -84,7 +89,8 @@ struct OutboxState {
     reader_waits: bool,
     /// The client's last request has been submitted.
     input_ended: bool,
-    /// Set when the node has ended the session. Buffered replies are still written.
+    /// Set when the node has ended the session. Buffered replies are still written, unless one is
+    /// a stale reservation.
     close_reason: Option<CloseReason>,
     /// Counts the unanswered requests and the buffered replies.
     pipeline: Allowance,
@@ -107,6 +113,20 @@ impl OutboxState {
     fn update_pipeline(&mut self) {
         let depth = self.unanswered + self.buffer.reply_count();
         self.pipeline.set(depth);
+    }
+
+    /// Returns whether a buffered `RESERVED` is for a job that another worker may have by now.
+    fn has_stale_reservation(&self) -> bool {
+        let has_lost_jobs = match self.close_reason {
+            Some(CloseReason::Fenced | CloseReason::OutcomeUnknown) => true,
+            Some(CloseReason::Quit | CloseReason::HalfClosed | CloseReason::Drained) | None => {
+                false
+            }
+        };
+        has_lost_jobs
+            && self
+                .buffer
+                .has_reservation_older_than(STALE_RESERVATION_AGE)
     }
 
     /// Returns whether no more replies will arrive.
@@ -355,7 +375,11 @@ impl Outbox {
                     let Ok((chunks, permit)) = fetching.await else {
                         return WriteEnd::Broken;
                     };
-                    self.state.lock().buffer.complete_fetch(chunks, permit);
+                    let mut state = self.state.lock();
+                    if state.has_stale_reservation() {
+                        return WriteEnd::Broken;
+                    }
+                    state.buffer.complete_fetch(chunks, permit);
                 }
             }
         }

@@ -8,9 +8,11 @@ use std::{
     collections::VecDeque,
     io::{self, IoSlice},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use tokio::time::Instant;
 use trellis_node::{Budget, Permit, SessionReply};
 use trellis_types::limits;
 use trellis_wire::beanstalk::{Reply, proxy::Notice};
@@ -63,6 +65,8 @@ pub(crate) struct WriteBuffer {
     allowance: Allowance,
     /// Only the connection's own task writes, because the socket uses TLS.
     defers_writes: bool,
+    /// When the first `RESERVED` was added since the buffer was last empty.
+    reserved_at: Option<Instant>,
 }
 
 /// A part of the buffered output.
@@ -125,6 +129,7 @@ impl WriteBuffer {
             fetched_bytes: 0,
             fetch_permit: None,
             allowance,
+            reserved_at: None,
         }
     }
 
@@ -170,6 +175,11 @@ impl WriteBuffer {
         self.chunks.is_empty() && self.fetching_bytes.is_none()
     }
 
+    /// Returns whether a buffered `RESERVED` may have waited for `age` or longer.
+    pub(crate) fn has_reservation_older_than(&self, age: Duration) -> bool {
+        self.reserved_at.is_some_and(|at| at.elapsed() >= age)
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         self.socket.is_none()
     }
@@ -190,6 +200,12 @@ impl WriteBuffer {
     /// Appends a reply. Encoded bytes collect in `scratch`, which logically follows the queued
     /// chunks.
     pub(crate) fn push_reply(&mut self, session_reply: SessionReply, scratch: &mut BytesMut) {
+        if self.is_empty() && scratch.is_empty() {
+            self.reserved_at = None;
+        }
+        if matches!(session_reply, SessionReply::Reserved { .. }) {
+            self.reserved_at.get_or_insert_with(Instant::now);
+        }
         match encode::to_wire(session_reply) {
             EncodedReply::Complete(reply) => self.append(&reply, scratch),
             EncodedReply::Notice(notice, replies) => {

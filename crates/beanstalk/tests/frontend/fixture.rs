@@ -284,7 +284,7 @@ impl Fixture {
     }
 }
 
-fn pinned_body(body: Bytes, on_disk: bool) -> trellis_node::PinnedBody {
+pub(crate) fn pinned_body(body: Bytes, on_disk: bool) -> trellis_node::PinnedBody {
     if on_disk {
         trellis_node::PinnedBody::from_source(body.len() as u32, DiskBody(body))
     } else {
@@ -338,6 +338,12 @@ impl FakeSessionState {
     pub(crate) fn resume_reading(&self) {
         self.reading_paused.store(false, Ordering::Relaxed);
         self.resumed.notify_one();
+    }
+
+    /// Delivers `replies` and ends the session, before the connection's task can run.
+    pub(crate) fn end_with(&self, mut replies: Vec<SessionReply>, reason: CloseReason) {
+        self.sink.deliver(&mut replies);
+        self.sink.close(reason);
     }
 
     /// Returns the number of requests that have no reply yet.

@@ -2,7 +2,10 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use trellis_node::{CloseReason, SessionReply};
+use trellis_types::JobId;
 
 use crate::fixture::{self, Fixture, until_true};
 
@@ -225,4 +228,57 @@ async fn a_reset_is_detected_during_backpressure() {
         .expect("a socket");
     drop(ann);
     until_true("the session is over", || fixture.connections() == 0).await;
+}
+
+#[tokio::test]
+async fn a_slow_fetch_delivers_no_job_that_the_session_has_lost() {
+    let job = JobId(1);
+    let on_disk = || fixture::pinned_body(Bytes::from_static(b"x"), true);
+    let reserved = || SessionReply::Reserved {
+        job,
+        body: on_disk(),
+    };
+    let found = || SessionReply::Found {
+        job,
+        body: on_disk(),
+    };
+    let reserved_in_memory = SessionReply::Reserved {
+        job,
+        body: fixture::pinned_body(Bytes::from_static(b"x"), false),
+    };
+    let delivered = "RESERVED 1 1\r\nx\r\n";
+    let cases = [
+        (vec![reserved()], CloseReason::Fenced, 5, ""),
+        (vec![reserved()], CloseReason::OutcomeUnknown, 5, ""),
+        (
+            vec![found(), reserved_in_memory],
+            CloseReason::Fenced,
+            5,
+            "",
+        ),
+        (vec![reserved()], CloseReason::Fenced, 0, delivered),
+        (vec![reserved()], CloseReason::Quit, 5, delivered),
+        (
+            vec![found(), SessionReply::Inserted(job)],
+            CloseReason::Fenced,
+            5,
+            "FOUND 1 1\r\nx\r\nINSERTED 1\r\n",
+        ),
+    ];
+    for (replies, reason, fetch_seconds, expected) in cases {
+        let fixture = Fixture::new();
+        let address = fixture.start().await;
+        let mut ann = fixture.connect_client(address).await;
+        let session = fixture.session(1).await;
+
+        tokio::time::pause();
+        session.end_with(replies, reason);
+        tokio::time::advance(Duration::from_secs(fetch_seconds)).await;
+        // A paused clock does not advance during the fetch, however slow the machine is.
+        let mut received = String::new();
+        let read = ann.0.read_to_string(&mut received).await;
+        tokio::time::resume();
+        read.expect("the connection closes");
+        assert_eq!(received, expected, "{reason:?} after {fetch_seconds} s");
+    }
 }
