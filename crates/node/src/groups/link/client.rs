@@ -195,7 +195,6 @@ impl LinkTask {
             }
             _ => GroupSessionEnd::Unreachable,
         };
-        self.link.bodies.close();
         let sessions = self.link.sessions.lock().take();
         self.remove_from_pool(sessions.is_some());
         for on_event in sessions
@@ -204,6 +203,9 @@ impl LinkTask {
         {
             on_event(GroupEvent::Ended(end));
         }
+        // This comes last, because a failed fetch closes its connection. If that happened first, it
+        // would look like a worker's crash, and the worker's other jobs would be released.
+        self.link.bodies.close();
     }
 
     async fn relay(
