@@ -190,19 +190,22 @@ fn digest_check(context: &ClusterContext) -> Check {
     let divergence = context.unresolved_divergence.lock().clone();
     let last_match = context.divergence.lock().last_match(context.id());
     let is_quarantined = context.quarantine_reason.get().is_some();
-    let is_alone = context.membership().members.len() == 1;
     Check {
         name: "digest",
         ok: divergence.is_none() || context.role().leader_term().is_some(),
         found: match (divergence, last_match) {
             (Some((_, reason)), _) => reason,
-            _ if is_alone => "no other replica to compare with".to_owned(),
+            _ if is_alone(context) => "no other replica to compare with".to_owned(),
             (None, Some(index)) if !is_quarantined => {
                 format!("matched another replica at index {index}")
             }
             _ => UNKNOWN.to_owned(),
         },
     }
+}
+
+fn is_alone(context: &ClusterContext) -> bool {
+    context.membership().members.len() == 1
 }
 
 /// Fails if this node is excluded for lack of disk space, or has no space for a snapshot that it
@@ -263,6 +266,7 @@ fn speed_check(context: &ClusterContext, has_leader: bool) -> Check {
         ok: reason.is_none(),
         found: match reason {
             Some(reason) => format!("{} is slow: {reason}", context.name()),
+            None if is_alone(context) => "no peer to compare with".to_owned(),
             None if has_leader => "not slower than its peers".to_owned(),
             None => UNKNOWN.to_owned(),
         },

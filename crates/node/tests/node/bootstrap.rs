@@ -23,6 +23,12 @@ fn a_single_node_bootstraps_at_once_and_keeps_its_data() {
     let before = cluster.status("n1");
     assert_eq!(before.role, "leader");
     assert!(before.members[0].voter && before.members.len() == 1);
+    let checks = cluster.node("n1").cluster().health().checks;
+    let uncompared = checks
+        .iter()
+        .filter(|check| check.found.ends_with("to compare with"));
+    let names: Vec<_> = uncompared.map(|check| check.name).collect();
+    assert_eq!(names, ["digest", "speed"]);
     assert_eq!(cluster.put("n1", "letter"), 1);
 
     cluster.kill("n1");
