@@ -9,8 +9,8 @@
 //!
 //! Each call of [`LogEngine::write`](super::LogEngine::write) is one *atomic write*, or just
 //! *write*: consecutive 512-byte sectors in one segment, stored with one `pwrite` and one
-//! `fdatasync`. Writes are numbered from 1 without gaps, across segments and restarts. ADR 0007 and
-//! error messages call a write a *group*. All integers are little-endian:
+//! `fdatasync`. Writes are numbered from 1 without gaps, across segments and restarts. Error
+//! messages call a write a *group*. All integers are little-endian:
 //!
 //! ```text
 //! segment:  write | write | ... | zeros, or obsolete sectors from an earlier use
