@@ -231,16 +231,26 @@ pub fn format_health(body: &Value) -> String {
         format!("not ready: {}\n", reasons.join("; "))
     };
     for Check { name, ok, found } in checks {
-        let is_unknown = found == "not known yet";
-        let label = match (ok, is_unknown) {
-            (false, _) => "NO",
-            (true, true) => "??",
-            (true, false) => "ok",
-        };
+        let label = check_label(ok, &found);
         // Writing to a string cannot fail.
         let _ = writeln!(text, "  {label}  {name:<10}  {found}");
     }
     text
+}
+
+/// Returns the mark of a health check. In JSON, `ok` says only that the check leaves the node
+/// ready, so the text decides. That also works with nodes of earlier releases.
+fn check_label(ok: bool, found: &str) -> &'static str {
+    const PROBLEMS: [&str; 3] = ["refused:", "stalled:", "unresolved:"];
+    if !ok {
+        "NO"
+    } else if found == "not known yet" {
+        "??"
+    } else if PROBLEMS.iter().any(|prefix| found.starts_with(prefix)) {
+        "!!"
+    } else {
+        "ok"
+    }
 }
 
 /// Formats the line that says whether the node is ready, or why not, and how many voters can fail.
@@ -489,6 +499,15 @@ mod tests {
             format_health(&json!({ "ok": true, "checks": [check] })),
             "ready\n  ??  disk        not known yet\n"
         );
+    }
+
+    #[test]
+    fn a_problem_that_leaves_the_node_ready_is_not_shown_as_ok() {
+        for found in ["refused: no space", "stalled: 5 s", "unresolved: differs"] {
+            assert_eq!(check_label(true, found), "!!");
+            assert_eq!(check_label(false, found), "NO");
+        }
+        assert_eq!(check_label(true, "not stalled"), "ok");
     }
 
     #[test]

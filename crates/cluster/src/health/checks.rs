@@ -9,7 +9,7 @@ use trellis_queue::ServerView;
 use super::stall::STALL_TIMEOUT;
 use crate::{
     ClusterContext, lifecycle::Stage, maintenance::capacity::CapacityLimits,
-    membership::activity::copy_progress,
+    membership::activity::copy_progress, timeouts::QUORUM_ACK_AGE_MAX,
 };
 
 /// The process is not live if its check for stalls has not run for this long.
@@ -65,7 +65,8 @@ pub struct Check {
     pub name: &'static str,
     /// False if the check makes the node unready. A check without a result does not.
     pub ok: bool,
-    /// A description of what the check found.
+    /// A description of what the check found. If it is a problem that leaves the node ready, it
+    /// starts with `refused:`, `stalled:` or `unresolved:`, which `trellis health` recognizes.
     pub found: String,
 }
 
@@ -130,9 +131,9 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
     });
 
     let data_plane = context.data_plane.get();
-    let leader = leader_check(context);
-    let has_leader = leader.ok;
-    checks.push(leader);
+    checks.push(leader_check(context));
+    // A node stays ready through an election, but what it knows of the cluster may be outdated.
+    let has_leader = majority_contact_age(context).is_some_and(|age| age <= QUORUM_ACK_AGE_MAX);
 
     let open = data_plane.is_some_and(|data_plane| data_plane.incarnation().is_some());
     checks.push(Check {
@@ -172,7 +173,7 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
         found: if draining { "draining" } else { "not draining" }.to_owned(),
     });
     checks.push(disk_check(context));
-    checks.push(puts_check(context, has_leader));
+    checks.push(puts_check(context, has_leader, draining));
     checks.push(speed_check(context, has_leader));
     checks.push(commits_check(context, has_leader));
     Health {
@@ -194,7 +195,7 @@ fn digest_check(context: &ClusterContext) -> Check {
         name: "digest",
         ok: divergence.is_none() || context.role().leader_term().is_some(),
         found: match (divergence, last_match) {
-            (Some((_, reason)), _) => reason,
+            (Some((_, reason)), _) => format!("unresolved: {reason}"),
             _ if is_alone(context) => "no other replica to compare with".to_owned(),
             (None, Some(index)) if !is_quarantined => {
                 format!("matched another replica at index {index}")
@@ -242,7 +243,10 @@ fn disk_check(context: &ClusterContext) -> Check {
 
 /// Reports whether puts are accepted. This check always passes, because a node that refuses puts
 /// can still serve all other commands.
-fn puts_check(context: &ClusterContext, has_leader: bool) -> Check {
+fn puts_check(context: &ClusterContext, has_leader: bool, is_draining: bool) -> Check {
+    let data_plane = context.data_plane.get();
+    let is_refused_here = data_plane.is_some_and(|data_plane| data_plane.refuses_puts());
+    let is_open = data_plane.is_some_and(|data_plane| data_plane.incarnation().is_some());
     let refused = context.consensus.get().and_then(|consensus| {
         let server = consensus.with_machine(|machine| machine.server());
         puts_refused_reason(context, &server)
@@ -252,7 +256,11 @@ fn puts_check(context: &ClusterContext, has_leader: bool) -> Check {
         ok: true,
         found: match refused {
             Some(reason) => format!("refused: {reason}"),
-            None if has_leader => "accepted".to_owned(),
+            None if is_refused_here => "refused: this node has received SIGUSR1".to_owned(),
+            None if is_draining => {
+                "refused: this node is draining, and serves only its remaining clients".to_owned()
+            }
+            None if has_leader && is_open => "accepted".to_owned(),
             None => UNKNOWN.to_owned(),
         },
     }
@@ -293,16 +301,22 @@ fn commits_check(context: &ClusterContext, has_leader: bool) -> Check {
     }
 }
 
-/// Checks for recent contact with a valid leader. A leader keeps receiving its own pings for a
-/// while after it has lost its majority, so the age of its last quorum acknowledgement also counts.
-pub(crate) fn leader_check(context: &ClusterContext) -> Check {
-    let data_plane = context.data_plane.get();
-    let contact_age = context.leader_contact_age();
+/// The time since the last contact with a valid leader. A leader keeps receiving its own pings for
+/// a while after it has lost its majority, so the age of its last quorum acknowledgement also
+/// counts.
+fn majority_contact_age(context: &ClusterContext) -> Option<Duration> {
+    let contact_age = context.leader_contact_age()?;
     let quorum_ack_age = context
         .consensus
         .get()
         .and_then(|consensus| consensus.quorum_ack_age());
-    let contact_age = contact_age.map(|age| age.max(quorum_ack_age.unwrap_or_default()));
+    Some(contact_age.max(quorum_ack_age.unwrap_or_default()))
+}
+
+/// Checks for recent contact with a valid leader.
+pub(crate) fn leader_check(context: &ClusterContext) -> Check {
+    let data_plane = context.data_plane.get();
+    let contact_age = majority_contact_age(context);
     let age_max = data_plane.map_or(Duration::ZERO, |data_plane| {
         data_plane.ready_contact_age_max()
     });

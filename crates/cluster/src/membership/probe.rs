@@ -94,7 +94,7 @@ async fn probe_member(context: &ClusterContext, member: &Member) -> MemberProbe 
     };
     match call.await {
         Ok(_) => MemberProbe {
-            reason: "it responds but is not participating in the cluster; run `trellis status` on it for the reason"
+            reason: "it responds but serves no clients, as after a drain; run `trellis status` on it for the reason"
                 .to_owned(),
             responds: true,
         },

@@ -120,6 +120,25 @@ fn a_leader_forgets_how_little_space_it_had_in_an_earlier_term() {
     cluster.put(&first, &"x".repeat(40_000));
 }
 
+#[test]
+fn health_says_when_only_this_node_refuses_puts() {
+    let mut cluster = Cluster::new(&["n1"]);
+    cluster.start_all();
+    cluster.wait_ready(&["n1"]);
+    let node = cluster.node("n1");
+    let puts = || {
+        let mut checks = node.cluster().health().checks.into_iter();
+        checks.find(|check| check.name == "puts").expect("a check")
+    };
+    cluster.wait("puts are accepted", |_| {
+        (puts().found == "accepted").then_some(())
+    });
+
+    node.drain_puts(true);
+    assert!(puts().ok, "the node still serves workers");
+    assert_eq!(puts().found, "refused: this node has received SIGUSR1");
+}
+
 /// Otherwise a load balancer would keep sending clients to a node that can only return errors.
 #[test]
 fn a_leader_without_a_majority_stops_being_ready_and_its_status_says_why() {
@@ -150,6 +169,17 @@ fn a_leader_without_a_majority_stops_being_ready_and_its_status_says_why() {
 
     for name in &others {
         cluster.kill(name);
+    }
+    let checks = cluster.wait("the majority has been silent for a second", |cluster| {
+        let checks = cluster.node(&leader).cluster().health().checks;
+        let contact = checks.iter().find(|check| check.name == "leader")?;
+        let age_ms: u64 = contact.found.rsplit(' ').nth(2)?.parse().ok()?;
+        (age_ms > 1_000).then_some(checks)
+    });
+    for check in checks {
+        if ["puts", "speed"].contains(&check.name) {
+            assert_eq!(check.found, "not known yet", "{}", check.name);
+        }
     }
     cluster.wait("it is not ready, and says why", |cluster| {
         let status = cluster.status(&leader);
