@@ -22,6 +22,10 @@ const ARRIVAL_GAP: Duration = Duration::from_secs(1);
 pub struct DrainGuard(watch::Receiver<Option<ClientDrain>>);
 
 impl DrainGuard {
+    pub(crate) fn new(drain: &watch::Sender<Option<ClientDrain>>) -> Self {
+        Self(drain.subscribe())
+    }
+
     /// Resolves when the node starts to drain.
     pub async fn draining(&mut self) {
         // An error means that the data plane has been dropped.
@@ -32,7 +36,7 @@ impl DrainGuard {
 impl DataPlane {
     /// See [`DrainGuard`].
     pub fn drain_guard(&self) -> DrainGuard {
-        DrainGuard(self.0.drain.subscribe())
+        DrainGuard::new(&self.0.drain)
     }
 
     /// Stops handing out jobs, and disconnects clients as they finish the ones that they have.

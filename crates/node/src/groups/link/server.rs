@@ -14,7 +14,7 @@ use futures::{
     StreamExt,
     stream::{BoxStream, unfold},
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 use trellis_consensus::blocking;
 use trellis_rpc::pb;
@@ -23,6 +23,7 @@ use trellis_wire::beanstalk::Request;
 use super::{bodies::BodySender, client::BATCH_BYTES, codec, session::GroupSession};
 use crate::{
     BodyPool, CloseReason, DataPlane, DrainGuard, PinnedBody, SessionReply, SessionRequest,
+    drain_policy::ClientDrain,
     groups::held_lists::HeldLists,
     router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd},
     session::{Phase, SessionTable},
@@ -100,7 +101,7 @@ pub(crate) fn serve(
         }
     });
     let stream = EventStream {
-        data_plane: data_plane.clone(),
+        drain: data_plane.0.drain.clone(),
         queued,
         bodies: BodySender::default(),
         drain_guard: None,
@@ -224,10 +225,11 @@ fn event_callback(
 
 /// The sending half of a link.
 struct EventStream {
-    data_plane: DataPlane,
+    drain: watch::Sender<Option<ClientDrain>>,
     queued: mpsc::UnboundedReceiver<Outbound>,
     bodies: BodySender,
-    /// Held while bodies are withheld. They outlive their sessions, so a drain would not see them.
+    /// Held until the transport has taken the last withheld body. These bodies outlive their
+    /// sessions, so a drain would not see them.
     drain_guard: Option<DrainGuard>,
 }
 
@@ -236,6 +238,9 @@ impl EventStream {
     async fn next_batch(&mut self) -> Option<pb::LinkEventBatch> {
         let mut batch = Batch::default();
         while batch.bytes == 0 {
+            if !self.bodies.is_withholding() {
+                self.drain_guard = None;
+            }
             let next = self.queued.recv().await?;
             self.add(&mut batch, next);
         }
@@ -253,10 +258,8 @@ impl EventStream {
 
     fn add(&mut self, batch: &mut Batch, next: Outbound) {
         batch.add(next, &mut self.bodies);
-        if !self.bodies.is_withholding() {
-            self.drain_guard = None;
-        } else if self.drain_guard.is_none() {
-            self.drain_guard = Some(self.data_plane.drain_guard());
+        if self.bodies.is_withholding() && self.drain_guard.is_none() {
+            self.drain_guard = Some(DrainGuard::new(&self.drain));
         }
     }
 }
@@ -325,4 +328,52 @@ fn reply_bytes(reply: &SessionReply) -> usize {
 
 fn is_on_disk(body: &PinnedBody) -> bool {
     body.in_memory().is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures::FutureExt as _;
+    use trellis_types::JobId;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_drain_waits_until_the_last_withheld_body_is_sent_or_unwanted() {
+        for is_wanted in [true, false] {
+            let (events, queued) = mpsc::unbounded_channel();
+            let send = |event| assert!(events.send(event).is_ok());
+            let drain = watch::Sender::new(None);
+            let mut stream = EventStream {
+                drain: drain.clone(),
+                queued,
+                bodies: BodySender::default(),
+                drain_guard: None,
+            };
+            let reserved = SessionReply::Reserved {
+                job: JobId(1),
+                body: PinnedBody::from_bytes(Bytes::from_static(&[7; 1_000])),
+            };
+            let replies = GroupEvent::Replies(vec![reserved], 0);
+            send(Outbound::BodyLimit(Some(0)));
+            send(Outbound::Event(
+                1,
+                replies,
+                HeldLists::new(Arc::default(), 0),
+            ));
+            let batch = stream.next_batch().await.expect("the reply");
+            let id = batch.events[0].withheld[0].id;
+            assert!(stream.next_batch().now_or_never().is_none());
+            assert_eq!(drain.receiver_count(), 1);
+
+            send(Outbound::Body(pb::BodyRequest { id, is_wanted }));
+            if is_wanted {
+                let batch = stream.next_batch().await.expect("the body");
+                assert_eq!(batch.bodies.len(), 1);
+                assert_eq!(drain.receiver_count(), 1);
+            }
+            assert!(stream.next_batch().now_or_never().is_none());
+            assert_eq!(drain.receiver_count(), 0);
+        }
+    }
 }
