@@ -25,6 +25,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         // With `Bytes` fields, decoding slices payloads out of the received frame instead of
         // copying them.
         .bytes(".")
+        // A batch on a link can have thousands of replies, and few of them have statistics.
+        .boxed("SessionReply.job_stats")
+        .boxed("SessionReply.tube_stats")
+        .boxed("SessionReply.server_stats")
         .emit_rerun_if_changed(false)
         .compile_fds(descriptors)?;
     Ok(())

@@ -266,7 +266,7 @@ def remote_pipelines(cluster: Cluster) -> Iterator[Group]:
 
 def remote_peeks(cluster: Cluster) -> Iterator[Group]:
     """The clients do not read the bodies that the other shard returns."""
-    yield Group(Port.BEANSTALK, [Script(fixtures.tube(cluster, REMOTE_TUBE) + b"peek-ready\r\n" * 100, reads=False)], 3_000)
+    yield Group(Port.BEANSTALK, [Script(fixtures.tube(cluster, REMOTE_TUBE) + b"peek-ready\r\n" * 100, reads=False)])
 
 
 ONE_SHARD: list[Load] = [

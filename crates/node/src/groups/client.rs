@@ -95,7 +95,7 @@ fn event_callback(
 ) -> EventCallback {
     let inputs = inputs.clone();
     Arc::new(move |event| {
-        let _ = inputs.send(RouterInput::Group(group, number, event));
+        let _ = inputs.send(RouterInput::Group(group, number, Box::new(event)));
     })
 }
 
@@ -226,7 +226,8 @@ impl RouterTask {
                 let _ = reply.send(has_jobs);
             }
             RouterInput::HalfClosed | RouterInput::Disconnected => self.router.on_input_end(),
-            RouterInput::Group(group, number, mut event) => {
+            RouterInput::Group(group, number, event) => {
+                let mut event = *event;
                 // Ignore late events from a session that has since been replaced.
                 let is_current = if group == self.home {
                     true

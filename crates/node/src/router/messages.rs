@@ -85,8 +85,8 @@ pub(crate) enum RouterInput {
     /// for the next time.
     CheckRemoteJobs(oneshot::Sender<bool>),
     /// An event from a group session. The number distinguishes that session from earlier ones in
-    /// the same group.
-    Group(GroupId, u64, GroupEvent),
+    /// the same group. The event is boxed, because even an empty channel has room for 32 inputs.
+    Group(GroupId, u64, Box<GroupEvent>),
 }
 
 /// Sends inputs to the task of a client's router.

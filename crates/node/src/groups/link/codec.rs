@@ -209,8 +209,11 @@ pub(super) fn decode_group_event(event: pb::GroupEvent) -> Option<GroupEvent> {
     use group_event::Kind as Wire;
     Some(match event.kind? {
         Wire::Replies(replies) => {
-            let decoded = replies.replies.into_iter().map(decode_reply);
-            GroupEvent::Replies(decoded.collect(), replies.routing_version)
+            // `collect` would reuse the larger allocation of the messages, and keep it until the
+            // client's router has run.
+            let mut decoded = Vec::with_capacity(replies.replies.len());
+            decoded.extend(replies.replies.into_iter().map(decode_reply));
+            GroupEvent::Replies(decoded, replies.routing_version)
         }
         Wire::PollResult(result) => {
             let availability = JobAvailability {
@@ -272,15 +275,15 @@ fn encode_reply(reply: SessionReply) -> pb::SessionReply {
             ..code(TUBES)
         },
         SessionReply::JobStats(view) => pb::SessionReply {
-            job_stats: Some(encode_job_stats(&view)),
+            job_stats: Some(Box::new(encode_job_stats(&view))),
             ..code(JOB_STATS)
         },
         SessionReply::TubeStats(stats) => pb::SessionReply {
-            tube_stats: Some(encode_tube_stats(&stats)),
+            tube_stats: Some(Box::new(encode_tube_stats(&stats))),
             ..code(TUBE_STATS)
         },
         SessionReply::ServerStats(stats) => pb::SessionReply {
-            server_stats: Some(encode_server_stats(*stats)),
+            server_stats: Some(Box::new(encode_server_stats(*stats))),
             ..code(SERVER_STATS)
         },
         // These codes are the indexes in `PLAIN_REPLIES`.
@@ -325,9 +328,9 @@ fn decode_reply(reply: pb::SessionReply) -> SessionReply {
         FOUND => Some(SessionReply::Found { job, body }),
         KICKED => u32::try_from(reply.number).ok().map(SessionReply::Kicked),
         TUBES => decode_tubes(&reply.tubes).map(SessionReply::Tubes),
-        JOB_STATS => reply.job_stats.and_then(decode_job_stats),
-        TUBE_STATS => reply.tube_stats.and_then(decode_tube_stats),
-        SERVER_STATS => reply.server_stats.map(decode_server_stats),
+        JOB_STATS => reply.job_stats.and_then(|stats| decode_job_stats(*stats)),
+        TUBE_STATS => reply.tube_stats.and_then(|stats| decode_tube_stats(*stats)),
+        SERVER_STATS => reply.server_stats.map(|stats| decode_server_stats(*stats)),
         code => usize::try_from(code)
             .ok()
             .and_then(|code| PLAIN_REPLIES.get(code))

@@ -106,3 +106,15 @@ fn the_arrays_of_statistics_keep_their_released_lengths() {
     };
     assert_eq!(encode_tube_stats(&decoded), tube);
 }
+
+/// No budget counts these bytes, and thousands of clients can each have a batch of replies waiting.
+#[test]
+fn replies_without_bodies_take_little_memory() {
+    assert!(size_of::<pb::SessionReply>() <= 128);
+    let replies = (0..9).map(|_| SessionReply::Deleted).collect();
+    let encoded = encode_group_event(GroupEvent::Replies(replies, 1));
+    let Some(GroupEvent::Replies(decoded, _)) = decode_group_event(encoded) else {
+        panic!("the event keeps its kind");
+    };
+    assert_eq!(decoded.capacity(), 9);
+}
