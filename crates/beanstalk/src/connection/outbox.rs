@@ -118,10 +118,8 @@ impl OutboxState {
     /// Returns whether a buffered `RESERVED` is for a job that another worker may have by now.
     fn has_stale_reservation(&self) -> bool {
         let has_lost_jobs = match self.close_reason {
-            Some(CloseReason::Fenced | CloseReason::OutcomeUnknown) => true,
-            Some(CloseReason::Quit | CloseReason::HalfClosed | CloseReason::Drained) | None => {
-                false
-            }
+            Some(CloseReason::Fenced | CloseReason::OutcomeUnknown | CloseReason::Drained) => true,
+            Some(CloseReason::Quit | CloseReason::HalfClosed) | None => false,
         };
         has_lost_jobs
             && self

@@ -257,6 +257,8 @@ async fn a_slow_fetch_delivers_no_job_that_the_session_has_lost() {
             "",
         ),
         (vec![reserved()], CloseReason::Fenced, 0, delivered),
+        (vec![reserved()], CloseReason::Drained, 5, ""),
+        (vec![reserved()], CloseReason::Drained, 0, delivered),
         (vec![reserved()], CloseReason::Quit, 5, delivered),
         (
             vec![found(), SessionReply::Inserted(job)],
