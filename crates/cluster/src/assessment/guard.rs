@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     ClusterContext, forward_target,
+    membership::probe::is_live,
     peer_client::{self, CallError, NO_RESPONSE, describe_rpc_error},
 };
 
@@ -25,7 +26,9 @@ use crate::{
 const TRIAL_TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(Duration::from_millis(500));
 /// The limit for a whole assessment, including the wait for the trials of other guards.
 const ASSESSMENT_TIMEOUT: Duration = Duration::from_secs(8);
-const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a new leader may need to learn which voters are live. It pings them every 200 ms.
+const LIVENESS_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Has the leader collect new evidence, and returns its assessment.
 pub(crate) async fn assess(context: &ClusterContext) -> Assessment {
@@ -69,6 +72,7 @@ async fn try_voters(context: &ClusterContext) -> Option<Assessment> {
     if leader != context.id() && !context.assessment.has_older_leader.load(Ordering::Relaxed) {
         return None;
     }
+    wait_for_liveness(context, consensus).await;
     let membership = consensus.membership();
     let metrics = consensus.metrics();
     let mut running: Vec<NodeId> = membership.all_voters().into_iter().collect();
@@ -98,6 +102,24 @@ async fn try_voters(context: &ClusterContext) -> Option<Assessment> {
     Some(assessment)
 }
 
+/// Waits briefly for each running voter that is not live and has reported no reason for that. A new
+/// leader has no answers to its pings yet, and would report that healthy voters are not serving.
+async fn wait_for_liveness(context: &ClusterContext, consensus: &Consensus) {
+    let is_awaited = |node: &NodeId| {
+        !is_live(context, *node)
+            && is_running(context, &consensus.metrics(), *node)
+            && !context.assessment.has_reported_impairment(*node)
+    };
+    let voters = consensus.membership().all_voters();
+    let wait = async {
+        while voters.iter().any(is_awaited) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    // After a timeout, the assessment shows which voters are not live.
+    let _ = timeout(LIVENESS_TIMEOUT, wait).await;
+}
+
 /// Appends an entry and gives `voters` time to sync it, because the disk of an idle voter may have
 /// failed since its last write. Returns the entry's index, or 0 if this node does not lead.
 async fn replicate_entry(
@@ -118,10 +140,10 @@ async fn replicate_entry(
     let replicate = async {
         // A leader that has just been elected does not take proposals yet.
         while data_plane.propose(vec![LeaderCommand::Tick]).await.is_err() {
-            sleep(SYNC_POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         while !is_synced() {
-            sleep(SYNC_POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     // After a timeout, the assessment shows which voters lack the entry.

@@ -66,4 +66,9 @@ impl AssessmentState {
     pub(crate) fn record_self_check(&self, node: NodeId, check: Option<SelfCheck>) {
         self.self_checks.lock().insert(node, (check, time::now()));
     }
+
+    pub(super) fn has_reported_impairment(&self, node: NodeId) -> bool {
+        let checks = self.self_checks.lock();
+        matches!(checks.get(&node), Some((Some(check), _)) if check.impairment.is_some())
+    }
 }

@@ -256,9 +256,10 @@ fn puts_check(context: &ClusterContext, is_serving: bool, is_draining: bool) -> 
         found: match refused {
             Some(reason) => format!("refused: {reason}"),
             None if is_refused_here => "refused: this node has received SIGUSR1".to_owned(),
-            None if is_draining => {
-                "refused: this node is draining, and serves only its remaining clients".to_owned()
+            None if is_draining && is_serving => {
+                "accepted from connected clients until the drain ends".to_owned()
             }
+            None if is_draining => "refused: this node is draining".to_owned(),
             None if is_serving => "accepted".to_owned(),
             None => UNKNOWN.to_owned(),
         },

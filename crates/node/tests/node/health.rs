@@ -1,5 +1,7 @@
 //! Tests of low disk space, readiness and the status.
 
+use std::time::Duration;
+
 use trellis_cluster::DiskThreshold;
 use trellis_harness::{
     Timers,
@@ -137,6 +139,55 @@ fn health_says_when_only_this_node_refuses_puts() {
     node.drain_puts(true);
     assert!(puts().ok, "the node still serves workers");
     assert_eq!(puts().found, "refused: this node has received SIGUSR1");
+}
+
+#[test]
+fn health_says_that_a_draining_node_accepts_puts_while_it_does() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::with_timers(&all, Timers::Tolerant);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let followers: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+    cluster.kill(followers[0]);
+    let needed = followers[1];
+    let node = cluster.node(needed);
+    let wait_for_check = |expected: &str| {
+        cluster.wait(expected, |_| {
+            let mut checks = node.cluster().health().checks.into_iter();
+            checks.find(|check| check.name == "puts" && check.found == expected)
+        })
+    };
+
+    let handle = node.cluster().clone();
+    cluster.block_on(needed, async {
+        tokio::spawn(async move { handle.drain_gracefully(Duration::from_secs(600)).await });
+    });
+    wait_for_check("accepted from connected clients until the drain ends");
+    cluster.put(needed, "the cluster still needs this node");
+
+    cluster.block_on(needed, node.cluster().drain());
+    wait_for_check("refused: this node is draining");
+}
+
+#[test]
+fn a_new_leader_blames_no_healthy_voter() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    for next in all {
+        cluster.wait("every voter counts", |cluster| {
+            (cluster.status(next).assessment.failure_tolerance == Some(1)).then_some(())
+        });
+        let node = cluster.node(next);
+        let assessment = cluster.block_on(next, async {
+            let moved = node.cluster().transfer_leader(Some(next)).await;
+            moved.expect("a healthy voter can lead");
+            node.cluster().assess().await
+        });
+        let blames_none = assessment.voters.iter().all(|voter| voter.reason.is_none());
+        assert!(blames_none, "{assessment:?}");
+    }
 }
 
 /// Otherwise a load balancer would keep sending clients to a node that can only return errors.
