@@ -1,6 +1,7 @@
 //! A blocking beanstalkd client with pipelining, for imports.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     io::{self, Read as _, Write as _},
     net::TcpStream,
@@ -251,22 +252,31 @@ impl BeanstalkClient {
 
     /// Returns the numeric value of `key` in the server's `stats`.
     pub(crate) fn stat(&mut self, key: &str) -> Result<u64, ServerError> {
-        let reply = self.call(Request::Stats)?;
-        let Reply::Ok(yaml) = &reply else {
-            return Err(self.unexpected("stats", &reply));
-        };
-        let value = parse_stats(yaml).find(|(name, _)| *name == key);
-        let number = value.and_then(|(_, value)| value.parse().ok());
+        let number = self.stats()?.get(key).and_then(|value| value.parse().ok());
         number.ok_or_else(|| self.error(&format!("its stats lack {key}")))
     }
 
     /// Returns whether the server is a Trellis node.
     pub(crate) fn is_trellis(&mut self) -> Result<bool, ServerError> {
+        Ok(self.stats()?.contains_key("trellis-members"))
+    }
+
+    /// Returns whether the server has certainly never had a job. beanstalkd forgets its count at a
+    /// restart, and a sharded cluster omits the shards that it has lost or cannot reach.
+    pub(crate) fn has_never_had_jobs(&mut self) -> Result<bool, ServerError> {
+        let stats = self.stats()?;
+        let is_sharded = stats.contains_key("trellis-silent-groups");
+        let counts_all = stats.contains_key("trellis-members") && !is_sharded;
+        Ok(counts_all && stats.get("total-jobs").is_some_and(|total| total == "0"))
+    }
+
+    fn stats(&mut self) -> Result<BTreeMap<String, String>, ServerError> {
         let reply = self.call(Request::Stats)?;
         let Reply::Ok(yaml) = &reply else {
             return Err(self.unexpected("stats", &reply));
         };
-        Ok(parse_stats(yaml).any(|(name, _)| name == "trellis-members"))
+        let pairs = parse_stats(yaml).map(|(name, value)| (name.to_owned(), value.to_owned()));
+        Ok(pairs.collect())
     }
 
     /// Runs `stats-job` for each ID. The result is `None` for a job that does not exist.

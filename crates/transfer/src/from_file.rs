@@ -32,6 +32,7 @@ use crate::{
     job::Job,
     progress_file::ProgressFile,
     report::job_count_text,
+    resume,
     sink::{api, queues::RestorePlan, server::Target, to_backup},
     source::{
         bodies::{BodyPosition, BodyReader},
@@ -59,6 +60,15 @@ pub(crate) fn import(
             format!("some jobs may be missing: {damaged}"),
         )),
     };
+    let description = format!("import from {} to {}", path.display(), args.to);
+    let buried = source
+        .jobs
+        .iter()
+        .filter(|job| job.header.state == State::Buried)
+        .map(|job| job.header.job)
+        .collect();
+    let earlier_runs = ProgressFile::peek(args.progress.as_deref(), &description)?;
+    let skipped = resume::skip_copied_jobs(&mut source, &earlier_runs)?;
     let dry_run = args.confirm.dry_run;
     let has_queues = !args.jobs_only && source.managed.selected(&args.tubes).next().is_some();
     if args.out.is_some() || (dry_run && !has_queues) {
@@ -70,7 +80,8 @@ pub(crate) fn import(
         }
         return damage_result();
     }
-    if dry_run {
+    // A queue whose jobs were skipped would look empty.
+    if dry_run && skipped == 0 {
         report_empty_queues(&source, &args.tubes);
     }
     let to = Endpoint::new(&args.to, args);
@@ -83,17 +94,9 @@ pub(crate) fn import(
         }
         Err(lost) => return Err(Failure::new(Exit::Unreachable, lost.to_string())),
     };
-    let description = format!("import from {} to {}", path.display(), args.to);
-    let buried = source
-        .jobs
-        .iter()
-        .filter(|job| job.header.state == State::Buried)
-        .map(|job| job.header.job)
-        .collect();
-    let earlier_runs = ProgressFile::peek(args.progress.as_deref(), &description)?;
-    source
-        .jobs
-        .retain(|job| !earlier_runs.is_copied(job.header.job));
+    if skipped > 0 && !dry_run {
+        resume::check_target(&mut target, &args.to)?;
+    }
     let (restore, lost) = if has_queues {
         match plan_restore(args, &source, &mut target, &earlier_runs) {
             // A dry run lists the backup even if the target would reject it. Scripts rely on that.

@@ -24,6 +24,7 @@ mod live;
 mod progress;
 mod progress_file;
 mod report;
+mod resume;
 mod rights;
 mod rows;
 mod sink;

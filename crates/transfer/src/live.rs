@@ -54,10 +54,11 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
             notice(&format!("{from} has no tube {name}"));
         }
     }
-    // Probe on a separate connection and ignore errors, because the result only decides whether a
-    // notice is printed.
+    // Probe on a separate connection and ignore errors, because the result only decides what is
+    // printed.
     let is_restricted = || Source::connect(from)?.client.is_restricted("");
-    if args.tubes.is_empty() && is_restricted().unwrap_or(false) {
+    let omits_tubes = !args.tubes.is_empty() || is_restricted().unwrap_or(false);
+    if omits_tubes && args.tubes.is_empty() {
         notice(&format!(
             "{from} lists only the tubes on which the import has a permission"
         ));
@@ -79,6 +80,7 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
         copier: Copier::new(progress_file)?,
         paused: BTreeSet::new(),
     };
+    import.copier.report.omits_tubes = omits_tubes;
     let result = import.run(source, target);
     let remaining = Source::connect(from).and_then(|mut connection| connection.tubes(&args.tubes));
     import.copier.report.remaining = remaining.ok().map(|tubes| total_counts(&tubes));

@@ -6,6 +6,7 @@
 //!
 //! - `try OLD@TUBE …`: these jobs are about to be put. The line is synced first, so no copy can
 //!   exist without a record.
+//! - `crc OLD=CRC …`: the checksums of those jobs, if the source is a file.
 //! - `put OLD=NEW …`: the target has acknowledged these jobs.
 //! - `back OLD`: the copy was deleted again.
 //! - `twice OLD@TUBE` or `twice OLD@TUBE=NEW`: the job may be processed twice.
@@ -45,6 +46,8 @@ pub(crate) struct ProgressFile {
     unfinished: BTreeSet<String>,
     /// The source IDs of all copied jobs. `None` if the import does not need them.
     copied: Option<BTreeSet<JobId>>,
+    /// The checksums that earlier runs have recorded. Releases before 0.6.0 recorded none.
+    checksums: BTreeMap<JobId, u32>,
 }
 
 impl ProgressFile {
@@ -148,6 +151,13 @@ impl ProgressFile {
                 self.batch_open = true;
                 for token in tokens {
                     self.unconfirmed.push(parse_job_ref(token)?);
+                }
+            }
+            "crc" => {
+                for token in tokens {
+                    let (source_id, crc) = token.split_once('=')?;
+                    let crc = u32::from_str_radix(crc, 16).ok()?;
+                    self.checksums.insert(JobId(source_id.parse().ok()?), crc);
                 }
             }
             "put" => {
@@ -256,6 +266,12 @@ impl ProgressFile {
             .is_some_and(|copied| copied.contains(&source_id))
     }
 
+    /// Returns whether an earlier run has recorded a job with this ID, but another tube or body.
+    pub(crate) fn has_other_job(&self, source_id: JobId, tube: &TubeName, body_crc: u32) -> bool {
+        let recorded = self.checksums.get(&source_id);
+        recorded.is_some_and(|crc| *crc != job_checksum(tube, body_crc))
+    }
+
     /// Records that these jobs are about to be put. The record is synced, so that it survives a
     /// power failure.
     pub(crate) fn begin_batch(&mut self, jobs: &[Job]) -> Result<(), Failure> {
@@ -264,6 +280,13 @@ impl ProgressFile {
         for job in jobs {
             line += &format!(" {}@{}", job.id, job.tube);
             self.unconfirmed.push((job.id, job.tube.clone()));
+        }
+        if self.copied.is_some() && self.file.is_some() {
+            line += "\ncrc";
+            for job in jobs {
+                let crc = job_checksum(&job.tube, crc32c::crc32c(&job.body));
+                line += &format!(" {}={crc:08x}", job.id);
+            }
         }
         self.write(&(line + "\n"), true)
     }
@@ -337,6 +360,10 @@ impl ProgressFile {
         }
         written.map_err(|error| Failure::new(Exit::Disk, format!("{}: {error}", path.display())))
     }
+}
+
+fn job_checksum(tube: &TubeName, body_crc: u32) -> u32 {
+    crc32c::crc32c_append(body_crc, tube.as_str().as_bytes())
 }
 
 /// Parses `OLD@TUBE`.

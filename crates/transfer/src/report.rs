@@ -30,6 +30,8 @@ pub(crate) struct Report {
     pub duplicates: PossibleDuplicates,
     /// The jobs that were not moved, or `None` if the source could not be queried.
     pub remaining: Option<JobCounts>,
+    /// Whether `remaining` may omit tubes, because of `--tube` or the import's permissions.
+    pub omits_tubes: bool,
     /// Descriptions of the parts of the source that could not be read.
     pub damages: Vec<String>,
     /// Descriptions of how the result differs from the source.
@@ -78,6 +80,9 @@ impl Report {
                 );
             }
             Some(_) if self.is_copy => {}
+            Some(_) if self.omits_tubes => {
+                text += "no jobs left in the imported tubes; other tubes were not checked\n";
+            }
             Some(_) => text += "no jobs left\n",
             None => {
                 text += "the number of remaining jobs is unknown: the source does not respond\n"

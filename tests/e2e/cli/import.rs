@@ -1,5 +1,7 @@
 //! `trellis import --backup` restores managed queues.
 
+use std::fs;
+
 use serde_json::{Value, json};
 use trellis_testkit::{
     Client,
@@ -230,6 +232,69 @@ fn an_interrupted_import_says_what_it_did_and_continues_without_duplicates() {
     );
     assert_eq!(target.get("q")["ready"], 5_000);
     assert_eq!(contents(&target, "q"), contents(&source, "q"));
+}
+
+#[test]
+fn a_progress_file_hides_no_jobs_of_another_source_or_from_a_new_target() {
+    let source = Shell::new();
+    let target = Shell::new();
+    source.ok("queues create q");
+    source.ok("queues send q 1");
+    let import = import_line(&source, &target) + " --progress progress";
+    target.ok(&import).expect_exit(0, "1 job copied");
+
+    // A later backup of the same cluster continues the import.
+    source.ok("queues send q 2");
+    source.ok("backup save backup --force");
+    target
+        .ok(&format!("{import} --jobs-only --dry-run"))
+        .expect_exit(0, "1 job would be imported");
+    target
+        .ok(&import)
+        .expect_exit(0, "skipping 1 job")
+        .expect_exit(0, "1 job copied");
+
+    let other = Shell::new();
+    let old_address = target.cluster.address(0).to_string();
+    let new_address = other.cluster.address(0).to_string();
+    let progress = fs::read_to_string(target.path("progress")).expect("the progress file");
+    let moved = progress.replace(&old_address, &new_address);
+    fs::write(other.path("progress"), moved).expect("a file");
+    other
+        .run(&import.replace(&old_address, &new_address), "")
+        .expect_exit(64, "belongs to another target");
+
+    other.ok("queues create q");
+    other.ok("queues send q 3");
+    other.ok(&format!(
+        "backup save {} --force",
+        source.path("backup").display()
+    ));
+    target
+        .run(&import, "")
+        .expect_exit(64, "belongs to another source");
+    assert_eq!(target.get("q")["ready"], 2);
+}
+
+#[test]
+fn an_export_says_when_its_backup_was_taken() {
+    let shell = Shell::new();
+    shell.ok("backup save backup");
+    shell
+        .ok("export backup --binlog log")
+        .expect_exit(0, "from the backup of 20");
+}
+
+#[test]
+fn an_import_of_some_tubes_does_not_call_the_source_empty() {
+    let source = Shell::new();
+    let target = Shell::new();
+    let from = source.cluster.address(0);
+    let import = format!("import --from {from} --to {}", target.cluster.address(0));
+    target.ok(&import).expect_exit(0, "no jobs left\n");
+    target
+        .ok(&format!("{import} --tube mail"))
+        .expect_exit(0, "other tubes were not checked");
 }
 
 #[test]

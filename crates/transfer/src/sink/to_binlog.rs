@@ -12,6 +12,7 @@ use serde_json::json;
 use trellis_cli::{
     exit::{Exit, Failure},
     output::{notice, print},
+    utc,
 };
 use trellis_types::limits::BODY_BYTES_DEFAULT;
 use trellis_wire::binlog::{Header, State, encode_job, encode_version};
@@ -54,9 +55,10 @@ pub(crate) fn export(args: &ExportArgs) -> Result<(), Failure> {
         print(&format!("{summary:#}\n"));
     } else {
         print(&format!(
-            "wrote {} to {}. Make beanstalkd's user the owner of the directory, then run: {command}\n",
+            "wrote {} to {}, from the backup of {}. Make beanstalkd's user the owner of the directory, then run: {command}\n",
             job_count_text(count),
-            dir.display()
+            dir.display(),
+            utc::format_time(source.managed.taken_at_ms())
         ));
     }
     Ok(())

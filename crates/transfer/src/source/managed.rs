@@ -53,6 +53,11 @@ impl ManagedMetadata {
         }
     }
 
+    /// Returns when the backup was taken, in milliseconds since the Unix epoch.
+    pub(crate) fn taken_at_ms(&self) -> u64 {
+        self.clock.wall
+    }
+
     /// Adds a row other than a job. In a backup, tubes precede the rows that refer to them.
     pub(crate) fn add_row(&mut self, row: Row) {
         match row {
