@@ -103,6 +103,8 @@ fn check_retries(shell: Shell) {
         json!({"done": 2, "already_resent": 2, "not_kept": 0, "superseded": 1})
     );
     shell.prints("queues retry mail --state failed", "retried: 0 jobs");
+    let repeated = shell.ok("queues retry mail --state failed --name Pay");
+    assert!(!repeated.err.contains("did you mean"), "{repeated:?}");
     shell.prints("queues failed mail", "no matching");
     assert_eq!(shell.get("mail")["ready"], 5);
 }

@@ -644,3 +644,12 @@ fn every_queue_with_work_has_the_scaling_metric() {
         "queue_workers_wanted{queue=\"q100\"} 1",
     ]);
 }
+
+#[test]
+fn tubes_list_warns_if_its_node_is_not_ready() {
+    let shell = Shell::new();
+    let list = format!("tubes list --addr {}", shell.cluster.admin_address(0));
+    assert_eq!(shell.ok(&list).err, "");
+    shell.ok("drain --wait");
+    shell.ok(&list).expect_exit(0, "counts may be outdated");
+}

@@ -101,7 +101,7 @@ pub struct StatusSummary {
     pub(super) unreachable_groups: Vec<UnreachableGroup>,
     /// Whether the node is ready, or `None` if its release does not report readiness.
     ready: Option<bool>,
-    not_ready: Vec<String>,
+    pub(super) not_ready: Vec<String>,
     pub(super) forked: Option<String>,
     commit_wait_ms: u64,
     upgrade: Option<UpgradeStatus>,

@@ -14,7 +14,8 @@ use crate::{
     args::{AdminArgs, EitherPortArgs},
     exit::Failure,
     output::{
-        check_printed, failed_job_count, print, table::queue_table, unreachable_groups_warning,
+        check_printed, failed_job_count, notice, print, table::queue_table,
+        unreachable_groups_warning,
     },
 };
 
@@ -83,13 +84,27 @@ pub fn tubes(
     let prefix = prefix.replace('+', "%2B").replace(';', "%3B");
     let path = format!("/v1/queues?sort={order}&prefix={prefix}");
     let response = match endpoint.connect_to_api() {
-        Some(client) => client?.get_from_api(&path),
-        None => endpoint.connect_to_admin()?.get(&path),
+        Some(client) => client?.get_from_api(&path)?,
+        None => {
+            let node = endpoint.connect_to_admin()?;
+            let response = node.get(&path)?;
+            // Unlike the API, the admin port answers without a majority.
+            let status = node.get("/v1/status").and_then(|status| status.parse());
+            if let Ok(StatusSummary { not_ready, .. }) = status
+                && !not_ready.is_empty()
+            {
+                notice(&format!(
+                    "these counts may be outdated, because the node is not ready: {}",
+                    not_ready.join("; ")
+                ));
+            }
+            response
+        }
     };
     if as_json {
-        print(&format!("{:#}\n", response?.into_result()?));
+        print(&format!("{:#}\n", response.into_result()?));
     } else {
-        print(&tube_table(&response?.parse()?));
+        print(&tube_table(&response.parse()?));
     }
     Ok(())
 }

@@ -503,7 +503,7 @@ impl BulkAction<'_> {
         let client = common.connect()?;
         let selections = self.select(&client, queue, &selection)?;
         if selections.is_empty() {
-            suggest_names(&client, queue, selection.filter.name.as_deref());
+            suggest_names(&client, queue, selection.filter.name.as_deref(), str::eq);
         }
         if selections.is_empty() && !confirm.dry_run {
             self.report(0, 0, common);

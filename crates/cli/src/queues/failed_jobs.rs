@@ -10,6 +10,7 @@ use trellis_api::{
     failed_jobs::{FailedJobSelection, FullKey, IDS_MAX},
     fields::{message_id, parse_id},
     history::SearchQuery,
+    job::is_name_for,
     routes::{DismissFailedJobs, RetryFailedJobs},
 };
 use trellis_types::{JobId, TubeName};
@@ -107,7 +108,12 @@ impl<'a> Plan<'a> {
             let has_skipped =
                 |part: &Part| part.expected.tally.past_deadline + part.expected.tally.not_kept > 0;
             if plan.full_keys.is_empty() && !plan.parts.iter().any(has_skipped) {
-                suggest_names(client, pattern, query.list.filter.name.as_deref());
+                suggest_names(
+                    client,
+                    pattern,
+                    query.list.filter.name.as_deref(),
+                    is_name_for,
+                );
             }
         }
         Ok(plan)

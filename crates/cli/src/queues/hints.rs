@@ -63,8 +63,14 @@ pub(super) fn mention_expired_jobs(client: &Client, pattern: &str) {
 }
 
 /// Suggests job names that resemble `typed`, the value of `--name`, after a command has matched
-/// nothing. Prints nothing if the flag was not given or a job has exactly that name.
-pub(super) fn suggest_names(client: &Client, pattern: &str, typed: Option<&str>) {
+/// nothing. Prints nothing if the flag was not given or a job has that name. `is_name_for` is the
+/// command's rule for comparing `typed` with a name.
+pub(super) fn suggest_names(
+    client: &Client,
+    pattern: &str,
+    typed: Option<&str>,
+    is_name_for: fn(&str, &str) -> bool,
+) {
     let Some(typed) = typed else {
         return;
     };
@@ -83,7 +89,7 @@ pub(super) fn suggest_names(client: &Client, pattern: &str, typed: Option<&str>)
         .flat_map(|found| found.names)
         .map(|job| job.name)
         .collect();
-    if names.contains(typed) {
+    if names.iter().any(|name| is_name_for(typed, name)) {
         return;
     }
     let simplify = |name: &str| name.replace('\\', "").to_lowercase();

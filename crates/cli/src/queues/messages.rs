@@ -2,6 +2,7 @@
 
 use trellis_api::{
     Operation as _,
+    job::is_name_for,
     messages::{Message, MessageState, Messages},
     routes::{ListDeadLetters, ListMessages, ShowQueue},
     search::{DeadLetterQuery, MessageQuery},
@@ -64,7 +65,7 @@ pub fn list(
         counts.in_flight,
         counts.dead.max(counts.buried)
     ));
-    suggest_names(&client, queue, conditions.name.as_deref());
+    suggest_names(&client, queue, conditions.name.as_deref(), is_name_for);
     mention_failed_jobs(&client, queue, "failed", "");
     Ok(())
 }
@@ -136,7 +137,7 @@ fn print_dead_letters(
         return print_json(&client, found, page);
     }
     if found.messages.is_empty() {
-        suggest_names(&client, queue, filter.name.as_deref());
+        suggest_names(&client, queue, filter.name.as_deref(), is_name_for);
     }
     let matching = if filter.is_empty() { "" } else { "matching " };
     let text = format_page(&found, dead_letter_table);

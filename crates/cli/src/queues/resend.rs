@@ -3,6 +3,7 @@
 use serde_json::json;
 use trellis_api::{
     exit::Resolution, failed_jobs::DEADLINE_ADVICE, fields::parse_id, history::SearchQuery,
+    job::is_name_for,
 };
 use trellis_types::TubeName;
 
@@ -123,7 +124,12 @@ fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> R
         names.extend((!jobs.is_empty()).then_some(queue.as_str()));
     }
     if total == 0 {
-        suggest_names(client, &args.queue, query.list.filter.name.as_deref());
+        suggest_names(
+            client,
+            &args.queue,
+            query.list.filter.name.as_deref(),
+            is_name_for,
+        );
         names.push(&args.queue);
     }
     let queues = names.join(", ");

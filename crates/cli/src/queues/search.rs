@@ -7,6 +7,7 @@ use trellis_api::{
     Code, Operation as _,
     fields::{is_job_reference, is_uuid, parse_id},
     history::{Coverage, SearchQuery, SearchResults},
+    job::is_name_for,
     messages::{Message, MessageState},
     routes::SearchMessages,
 };
@@ -220,7 +221,7 @@ pub(super) fn print_results(
         mention_expired_jobs(&client, name);
     }
     if is_empty && !common.json {
-        suggest_names(&client, name, job_name.as_deref());
+        suggest_names(&client, name, job_name.as_deref(), is_name_for);
     }
     Ok(())
 }
