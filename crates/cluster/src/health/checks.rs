@@ -173,7 +173,7 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
         found: if draining { "draining" } else { "not draining" }.to_owned(),
     });
     checks.push(disk_check(context));
-    checks.push(puts_check(context, has_leader && open, draining));
+    checks.push(puts_check(context, has_leader, open, draining));
     checks.push(speed_check(context, has_leader));
     checks.push(commits_check(context, has_leader));
     Health {
@@ -243,7 +243,13 @@ fn disk_check(context: &ClusterContext) -> Check {
 
 /// Reports whether puts are accepted. This check always passes, because a node that refuses puts
 /// can still serve all other commands.
-fn puts_check(context: &ClusterContext, is_serving: bool, is_draining: bool) -> Check {
+fn puts_check(
+    context: &ClusterContext,
+    has_leader: bool,
+    is_open: bool,
+    is_draining: bool,
+) -> Check {
+    let is_serving = has_leader && is_open;
     let data_plane = context.data_plane.get();
     let is_refused_here = data_plane.is_some_and(|data_plane| data_plane.refuses_puts());
     let refused = context.consensus.get().and_then(|consensus| {
@@ -259,7 +265,7 @@ fn puts_check(context: &ClusterContext, is_serving: bool, is_draining: bool) -> 
             None if is_draining && is_serving => {
                 "accepted from connected clients until the drain ends".to_owned()
             }
-            None if is_draining => "refused: this node is draining".to_owned(),
+            None if is_draining && !is_open => "refused: this node is draining".to_owned(),
             None if is_serving => "accepted".to_owned(),
             None => UNKNOWN.to_owned(),
         },

@@ -151,23 +151,29 @@ fn health_says_that_a_draining_node_accepts_puts_while_it_does() {
     let followers: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
     cluster.kill(followers[0]);
     let needed = followers[1];
-    let node = cluster.node(needed);
-    let wait_for_check = |expected: &str| {
+    let wait_for_check = |cluster: &Cluster, expected: &str| {
         cluster.wait(expected, |_| {
-            let mut checks = node.cluster().health().checks.into_iter();
+            let mut checks = cluster.node(needed).cluster().health().checks.into_iter();
             checks.find(|check| check.name == "puts" && check.found == expected)
         })
     };
 
-    let handle = node.cluster().clone();
+    let handle = cluster.node(needed).cluster().clone();
     cluster.block_on(needed, async {
         tokio::spawn(async move { handle.drain_gracefully(Duration::from_secs(600)).await });
     });
-    wait_for_check("accepted from connected clients until the drain ends");
+    wait_for_check(
+        &cluster,
+        "accepted from connected clients until the drain ends",
+    );
     cluster.put(needed, "the cluster still needs this node");
 
-    cluster.block_on(needed, node.cluster().drain());
-    wait_for_check("refused: this node is draining");
+    // The listeners stay open for a while without a majority, and an election may still succeed.
+    cluster.kill(&leader);
+    wait_for_check(&cluster, "not known yet");
+
+    cluster.block_on(needed, cluster.node(needed).cluster().drain());
+    wait_for_check(&cluster, "refused: this node is draining");
 }
 
 #[test]
