@@ -36,6 +36,20 @@ use crate::{
 /// The interval at which the import checks whether workers have finished their reserved jobs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Warns and returns true unless the source is known to list all its tubes. The probe has its own
+/// connection, so that its failure does not stop the import.
+fn warn_of_hidden_tubes(from: Endpoint<'_>) -> bool {
+    let is_restricted =
+        Source::connect(from).and_then(|mut source| source.client.is_restricted(""));
+    let warning = match is_restricted {
+        Ok(false) => return false,
+        Ok(true) => format!("{from} lists only the tubes on which the import has a permission"),
+        Err(error) => format!("cannot check whether {from} lists all its tubes: {error}"),
+    };
+    notice(&warning);
+    true
+}
+
 /// Runs `trellis import --from`.
 pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     let from = Endpoint::new(from, args);
@@ -54,15 +68,7 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
             notice(&format!("{from} has no tube {name}"));
         }
     }
-    // Probe on a separate connection and ignore errors, because the result only decides what is
-    // printed.
-    let is_restricted = || Source::connect(from)?.client.is_restricted("");
-    let omits_tubes = !args.tubes.is_empty() || is_restricted().unwrap_or(false);
-    if omits_tubes && args.tubes.is_empty() {
-        notice(&format!(
-            "{from} lists only the tubes on which the import has a permission"
-        ));
-    }
+    let omits_tubes = !args.tubes.is_empty() || warn_of_hidden_tubes(from);
     let warnings = find_risks(&mut source, &target, &args.to).map_err(ServerError::into_failure)?;
     for warning in &warnings {
         notice(warning);

@@ -9,7 +9,7 @@ use trellis_testkit::{
     wait_until,
 };
 
-use super::{Shell, binary, numbers};
+use super::{Shell, binary, numbers, proxy::drop_requests};
 
 impl Shell {
     /// Waits until a queue has this status, and returns its explanation.
@@ -652,4 +652,13 @@ fn tubes_list_warns_if_its_node_is_not_ready() {
     assert_eq!(shell.ok(&list).err, "");
     shell.ok("drain --wait");
     shell.ok(&list).expect_exit(0, "counts may be outdated");
+}
+
+#[test]
+fn tubes_list_warns_if_the_status_of_its_node_is_unknown() {
+    let shell = Shell::new();
+    let admin = drop_requests(shell.cluster.admin_address(0), "GET /v1/status");
+    shell
+        .ok(&format!("tubes list --addr {admin}"))
+        .expect_exit(0, "the node's status is unknown");
 }

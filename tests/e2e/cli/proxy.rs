@@ -1,4 +1,4 @@
-//! A TCP proxy that interrupts a CLI command at a chosen API request.
+//! TCP proxies that interrupt a CLI command at a chosen request.
 
 use std::{
     io::{Read as _, Write as _},
@@ -103,6 +103,28 @@ impl FaultProxy {
             });
         });
     }
+}
+
+/// Starts a proxy for `server` that closes a connection at each request that starts with `request`,
+/// and returns its address.
+pub(crate) fn drop_requests(server: SocketAddr, request: &'static str) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let forward = move |client: TcpStream| {
+        let node = TcpStream::connect(server).expect("the node listens");
+        thread::scope(|scope| {
+            scope.spawn(|| copy(&node, &client, |_| true));
+            copy(&client, &node, |bytes| {
+                !bytes.starts_with(request.as_bytes())
+            });
+        });
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            thread::spawn(move || forward(client));
+        }
+    });
+    address
 }
 
 fn copy(mut from: &TcpStream, mut to: &TcpStream, should_forward: impl Fn(&[u8]) -> bool) {

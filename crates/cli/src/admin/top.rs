@@ -90,13 +90,16 @@ pub fn tubes(
             let response = node.get(&path)?;
             // Unlike the API, the admin port answers without a majority.
             let status = node.get("/v1/status").and_then(|status| status.parse());
-            if let Ok(StatusSummary { not_ready, .. }) = status
-                && !not_ready.is_empty()
-            {
-                notice(&format!(
+            match status {
+                Ok(StatusSummary { not_ready, .. }) if not_ready.is_empty() => {}
+                Ok(StatusSummary { not_ready, .. }) => notice(&format!(
                     "these counts may be outdated, because the node is not ready: {}",
                     not_ready.join("; ")
-                ));
+                )),
+                Err(failure) => notice(&format!(
+                    "these counts may be outdated, because the node's status is unknown: {}",
+                    failure.message
+                )),
             }
             response
         }
