@@ -68,11 +68,19 @@ pub(crate) fn import(
         .map(|job| job.header.job)
         .collect();
     let earlier_runs = ProgressFile::peek(args.progress.as_deref(), &description)?;
+    // This comes first, because a queue whose jobs are skipped would look empty.
+    let empty_queues = empty_queues(&source, &args.tubes);
     let skipped = resume::skip_copied_jobs(&mut source, &earlier_runs)?;
     let dry_run = args.confirm.dry_run;
+    let target_warning = if dry_run && skipped > 0 {
+        resume::target_warning(args)
+    } else {
+        None
+    };
     let has_queues = !args.jobs_only && source.managed.selected(&args.tubes).next().is_some();
     if args.out.is_some() || (dry_run && !has_queues) {
-        let lost = source.losses_as_plain_jobs(&args.tubes);
+        let mut lost = source.losses_as_plain_jobs(&args.tubes);
+        lost.extend(target_warning);
         accept_loss(&lost, &args.confirm)?;
         match &args.out {
             Some(out) if !dry_run => to_backup::write(&mut source, out, &lost, args.json)?,
@@ -80,9 +88,11 @@ pub(crate) fn import(
         }
         return damage_result();
     }
-    // A queue whose jobs were skipped would look empty.
-    if dry_run && skipped == 0 {
-        report_empty_queues(&source, &args.tubes);
+    if dry_run && !empty_queues.is_empty() {
+        notice(&format!(
+            "the backup also has empty queues: {}",
+            empty_queues.join(", ")
+        ));
     }
     let to = Endpoint::new(&args.to, args);
     let mut target = match Target::connect(to) {
@@ -97,7 +107,7 @@ pub(crate) fn import(
     if skipped > 0 && !dry_run {
         resume::check_target(&mut target, &args.to)?;
     }
-    let (restore, lost) = if has_queues {
+    let (restore, mut lost) = if has_queues {
         match plan_restore(args, &source, &mut target, &earlier_runs) {
             // A dry run lists the backup even if the target would reject it. Scripts rely on that.
             Err(failure) if dry_run => (
@@ -109,6 +119,7 @@ pub(crate) fn import(
     } else {
         (None, source.losses_as_plain_jobs(&args.tubes))
     };
+    lost.extend(target_warning);
     drop(earlier_runs);
     let is_plain = |job: &&LoggedJob<BodyPosition>| {
         !restore
@@ -479,18 +490,12 @@ impl FileImport<'_> {
 
 /// Names the selected queues that have no jobs. An import restores them too, but the summary of a
 /// dry run lists only jobs.
-fn report_empty_queues(source: &FileSource, tubes: &[TubeName]) {
+fn empty_queues(source: &FileSource, tubes: &[TubeName]) -> Vec<String> {
     let mut empty: BTreeSet<&TubeName> = source.managed.selected(tubes).collect();
     for job in &source.jobs {
         empty.remove(&job.tube);
     }
-    if !empty.is_empty() {
-        let names: Vec<String> = empty.into_iter().map(TubeName::to_string).collect();
-        notice(&format!(
-            "the backup also has empty queues: {}",
-            names.join(", ")
-        ));
-    }
+    empty.into_iter().map(TubeName::to_string).collect()
 }
 
 /// Prints the jobs that the import would copy, by tube.

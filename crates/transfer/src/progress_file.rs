@@ -6,7 +6,7 @@
 //!
 //! - `try OLD@TUBE …`: these jobs are about to be put. The line is synced first, so no copy can
 //!   exist without a record.
-//! - `crc OLD=CRC …`: the checksums of those jobs, if the source is a file.
+//! - `crc OLD=CRC …`: the checksums of their bodies, if the source is a file.
 //! - `put OLD=NEW …`: the target has acknowledged these jobs.
 //! - `back OLD`: the copy was deleted again.
 //! - `twice OLD@TUBE` or `twice OLD@TUBE=NEW`: the job may be processed twice.
@@ -266,10 +266,11 @@ impl ProgressFile {
             .is_some_and(|copied| copied.contains(&source_id))
     }
 
-    /// Returns whether an earlier run has recorded a job with this ID, but another tube or body.
-    pub(crate) fn has_other_job(&self, source_id: JobId, tube: &TubeName, body_crc: u32) -> bool {
+    /// Returns whether an earlier run has recorded a job with this ID, but another body. The tube
+    /// may differ, because a job keeps its ID when it becomes a dead letter.
+    pub(crate) fn has_other_job(&self, source_id: JobId, body_crc: u32) -> bool {
         let recorded = self.checksums.get(&source_id);
-        recorded.is_some_and(|crc| *crc != job_checksum(tube, body_crc))
+        recorded.is_some_and(|crc| *crc != body_crc)
     }
 
     /// Records that these jobs are about to be put. The record is synced, so that it survives a
@@ -284,7 +285,7 @@ impl ProgressFile {
         if self.copied.is_some() && self.file.is_some() {
             line += "\ncrc";
             for job in jobs {
-                let crc = job_checksum(&job.tube, crc32c::crc32c(&job.body));
+                let crc = crc32c::crc32c(&job.body);
                 line += &format!(" {}={crc:08x}", job.id);
             }
         }
@@ -360,10 +361,6 @@ impl ProgressFile {
         }
         written.map_err(|error| Failure::new(Exit::Disk, format!("{}: {error}", path.display())))
     }
-}
-
-fn job_checksum(tube: &TubeName, body_crc: u32) -> u32 {
-    crc32c::crc32c_append(body_crc, tube.as_str().as_bytes())
 }
 
 /// Parses `OLD@TUBE`.

@@ -11,7 +11,10 @@ use trellis_testkit::{
 };
 use trellis_types::TubeName;
 
-use super::{Shell, binary, numbers, proxy::Fault};
+use super::{
+    Shell, binary, numbers,
+    proxy::{Fault, drop_requests},
+};
 
 /// Saves a backup of `source` and returns the line that imports it into `target`.
 fn import_line(source: &Shell, target: &Shell) -> String {
@@ -245,6 +248,7 @@ fn a_progress_file_hides_no_jobs_of_another_source_or_from_a_new_target() {
 
     // A later backup of the same cluster continues the import.
     source.ok("queues send q 2");
+    source.ok("queues create unused");
     source.ok("backup save backup --force");
     target
         .ok(&format!("{import} --jobs-only --dry-run"))
@@ -260,8 +264,20 @@ fn a_progress_file_hides_no_jobs_of_another_source_or_from_a_new_target() {
     let progress = fs::read_to_string(target.path("progress")).expect("the progress file");
     let moved = progress.replace(&old_address, &new_address);
     fs::write(other.path("progress"), moved).expect("a file");
+    let to_other = import.replace(&old_address, &new_address);
     other
-        .run(&import.replace(&old_address, &new_address), "")
+        .ok(&format!("{to_other} --dry-run"))
+        .expect_exit(0, "belongs to another target")
+        .expect_exit(0, "empty queues: unused\n");
+    let dry_run = other.ok(&format!("{to_other} --jobs-only --dry-run --json"));
+    assert!(
+        dry_run
+            .json()
+            .to_string()
+            .contains("belongs to another target")
+    );
+    other
+        .run(&to_other, "")
         .expect_exit(64, "belongs to another target");
 
     other.ok("queues create q");
@@ -274,6 +290,24 @@ fn a_progress_file_hides_no_jobs_of_another_source_or_from_a_new_target() {
         .run(&import, "")
         .expect_exit(64, "belongs to another source");
     assert_eq!(target.get("q")["ready"], 2);
+}
+
+#[test]
+fn a_progress_file_recognizes_a_job_that_has_changed_its_queue() {
+    let source = Shell::new();
+    let target = Shell::new();
+    source.ok("queues create dead");
+    source.ok("queues create q --dead-letter-queue dead --max-retries 0");
+    source.ok("queues send q 1");
+    let import = import_line(&source, &target) + " --progress progress";
+    target.ok(&import).expect_exit(0, "1 job copied");
+
+    source.ok("queues pull q --visibility-timeout 60 --wait 1s");
+    source.ok("queues ack q 1.1 --retry");
+    assert_eq!(source.get("dead")["ready"], 1);
+    source.ok("backup save backup --force");
+    target.ok(&import).expect_exit(0, "skipping 1 job");
+    assert_eq!(target.get("dead")["ready"], 0);
 }
 
 #[test]
@@ -294,6 +328,20 @@ fn an_import_of_some_tubes_does_not_call_the_source_empty() {
     target.ok(&import).expect_exit(0, "no jobs left\n");
     target
         .ok(&format!("{import} --tube mail"))
+        .expect_exit(0, "other tubes were not checked");
+}
+
+#[test]
+fn an_import_that_cannot_check_its_permissions_does_not_call_the_source_empty() {
+    let source = Shell::new();
+    let target = Shell::new();
+    let from = drop_requests(source.cluster.address(0), "pause-tube +");
+    target
+        .ok(&format!(
+            "import --from {from} --to {}",
+            target.cluster.address(0)
+        ))
+        .expect_exit(0, "cannot check whether")
         .expect_exit(0, "other tubes were not checked");
 }
 
