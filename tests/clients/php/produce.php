@@ -8,6 +8,7 @@ function produce(callable $connect): void
         $key = getmypid() . "-$number";
         try {
             $put ??= $connect();
+            echo "sending $key\n";
             $put($key);
             echo "put $key\n";
         } catch (Exception) {

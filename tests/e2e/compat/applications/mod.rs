@@ -65,6 +65,18 @@ impl Event {
 /// How long a node stays frozen, slow or cut off. This exceeds the node lease.
 const OUTAGE: Duration = Duration::from_secs(20);
 
+/// Returns the counts as of [`IN_TRANSIT_TIME_MAX`] after a failure that has just happened. Puts
+/// that start meanwhile do not count as sent, because the failed node cannot have stored them.
+fn count_in_transit(programs: &Programs) -> Report {
+    let at_failure = programs.report();
+    thread::sleep(IN_TRANSIT_TIME_MAX);
+    let mut in_transit = programs.report();
+    for (name, counts) in at_failure.0 {
+        in_transit.0.entry(name).or_default().sent = counts.sent;
+    }
+    in_transit
+}
+
 /// Causes `event`, and waits until the cluster has recovered. Returns the counts as of
 /// [`IN_TRANSIT_TIME_MAX`] after a failure.
 fn cause(event: Event, nodes: &mut Nodes, programs: &Programs) -> Report {
@@ -100,15 +112,13 @@ fn cause(event: Event, nodes: &mut Nodes, programs: &Programs) -> Report {
                 follower
             };
             nodes.kill(node);
-            thread::sleep(IN_TRANSIT_TIME_MAX);
-            let in_transit = programs.report();
+            let in_transit = count_in_transit(programs);
             nodes.start_node(node);
             in_transit
         }
         Event::FrozenFollower => {
             nodes.signal(follower, Signal::STOP);
-            thread::sleep(IN_TRANSIT_TIME_MAX);
-            let in_transit = programs.report();
+            let in_transit = count_in_transit(programs);
             thread::sleep(OUTAGE - IN_TRANSIT_TIME_MAX);
             nodes.signal(follower, Signal::CONT);
             in_transit
@@ -239,7 +249,7 @@ fn check(event: Event, load: Load) {
                 && in_transit
                     .0
                     .get(name)
-                    .is_some_and(|earlier| earlier.puts.contains(key))
+                    .is_some_and(|earlier| counts.may_have_existed(key, earlier))
         };
         assert!(counts.failed.len() <= workers, "{name} failed many jobs");
         let failed: Vec<_> = counts
@@ -247,7 +257,11 @@ fn check(event: Event, load: Load) {
             .iter()
             .filter(|key| !is_affected(key))
             .collect();
-        assert_eq!(failed, [""; 0], "{name} marked jobs as failed\n{log}");
+        assert_eq!(
+            failed, [""; 0],
+            "{name} marked jobs as failed; its failed puts are {:?}\n{log}",
+            counts.failed_puts
+        );
     }
 }
 

@@ -11,12 +11,14 @@ pub(super) struct Report(pub(super) BTreeMap<&'static str, Counts>);
 
 #[derive(Default)]
 pub(super) struct Counts {
+    /// The keys of the jobs whose put has started.
+    pub(super) sent: BTreeSet<String>,
     /// The keys of the acknowledged jobs.
     pub(super) puts: BTreeSet<String>,
     /// How often each job was started.
     pub(super) runs: BTreeMap<String, usize>,
     pub(super) failed: BTreeSet<String>,
-    failed_puts: usize,
+    pub(super) failed_puts: BTreeSet<String>,
     exits: usize,
 }
 
@@ -36,16 +38,24 @@ impl Counts {
         for line in events.lines() {
             let (event, key) = line.split_once(' ').unwrap_or((line, ""));
             match event {
+                "sending" => drop(counts.sent.insert(key.to_owned())),
                 "put" => drop(counts.puts.insert(key.to_owned())),
                 "run" => *counts.runs.entry(key.to_owned()).or_default() += 1,
                 "failed" => drop(counts.failed.insert(key.to_owned())),
-                "put-failed" => counts.failed_puts += 1,
+                "put-failed" => drop(counts.failed_puts.insert(key.to_owned())),
                 "exit" => counts.exits += 1,
                 // PHP prints its exceptions to standard output.
                 _ => {}
             }
         }
         counts
+    }
+
+    /// Returns whether the job may have been stored when the `earlier` counts were taken. A put can
+    /// commit although its node fails before the reply.
+    pub(super) fn may_have_existed(&self, key: &str, earlier: &Self) -> bool {
+        let lost_its_reply = earlier.sent.contains(key) && self.failed_puts.contains(key);
+        earlier.puts.contains(key) || lost_its_reply
     }
 
     /// The acknowledged jobs that neither ran nor failed.
@@ -75,7 +85,7 @@ impl Counts {
             self.failed.len(),
             never_run.count(),
             self.exits,
-            self.failed_puts,
+            self.failed_puts.len(),
         ]
     }
 }
@@ -114,4 +124,16 @@ impl fmt::Display for Report {
         }
         Ok(())
     }
+}
+
+#[test]
+fn a_put_that_is_sent_or_acknowledged_later_is_not_in_transit() {
+    let before = "sending early\nput early\nsending unanswered\nsending slow\n";
+    let after = "put-failed unanswered\nput slow\nsending late\nput-failed late\n";
+    let earlier = Counts::parse(before);
+    let counts = Counts::parse(&format!("{before}{after}"));
+    assert!(counts.may_have_existed("early", &earlier));
+    assert!(counts.may_have_existed("unanswered", &earlier));
+    assert!(!counts.may_have_existed("slow", &earlier));
+    assert!(!counts.may_have_existed("late", &earlier));
 }
