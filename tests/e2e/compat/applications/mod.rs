@@ -272,6 +272,7 @@ mod short {
         workers: 2,
         job_seconds: 2,
         uses_current_php: false,
+        niceness: 0,
     };
 
     #[test]
@@ -331,6 +332,7 @@ mod full {
         workers: 6,
         job_seconds: 4,
         uses_current_php: true,
+        niceness: 10,
     };
 
     #[test]

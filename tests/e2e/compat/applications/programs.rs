@@ -33,6 +33,9 @@ pub(super) struct Load {
     pub(super) job_seconds: u64,
     /// Whether to use the frameworks of `install.sh frameworks` instead of the system's.
     pub(super) uses_current_php: bool,
+    /// The programs' niceness. If dozens of interpreters start with the nodes' priority on two
+    /// cores, the nodes miss their heartbeats and lose their leader.
+    pub(super) niceness: u8,
 }
 
 /// Workers and their producers. Each application has its own tube.
@@ -118,8 +121,9 @@ impl Programs {
                     .path()
                     .join(programs.supervisors.len().to_string());
                 fs::create_dir(&work).expect("a directory");
-                let mut command = Command::new("sh");
+                let mut command = Command::new("nice");
                 command
+                    .args(["-n", &load.niceness.to_string(), "sh"])
                     .arg(repository_path("tests/clients/run.sh"))
                     .arg(program)
                     .env("ADDR", address_of(application.name).to_string())
