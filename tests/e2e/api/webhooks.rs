@@ -65,15 +65,17 @@ fn send(cluster: &Cluster, node: u16, queue: &str, messages: usize) {
     }
 }
 
+/// Waits for a majority, because an election on a busy machine can outlast a request.
 fn totals(cluster: &Cluster, node: u16, queue: &str) -> Value {
-    expect_ok(
-        cluster,
-        node,
-        "GET",
-        &format!("/v1/queues/{queue}/stats"),
-        &Value::Null,
-    )["totals"]
-        .take()
+    let path = format!("/v1/queues/{queue}/stats");
+    wait_until("a majority", || {
+        let (status, mut result) = request(cluster, node, "GET", &path, &Value::Null);
+        if result["code"] == "no_majority" {
+            return Err(result);
+        }
+        assert_eq!(status, 200, "GET {path}: {result}");
+        Ok(result["totals"].take())
+    })
 }
 
 /// Verifies the signature with the third-party `standardwebhooks` library, as a real receiver
