@@ -67,6 +67,8 @@ pub(crate) async fn run<B: NodeHandle>(
         if let Some(handshakes) = handshakes {
             handshakes.wait_for_capacity().await;
         }
+        let pool = admission.node.body_pool();
+        context.throttle_accept(|| pool.is_short()).await;
         match listener.accept().await {
             Ok((Socket::Tcp(stream), _)) if !PortKind::Client.may_keep(stream.tcp()) => {}
             Ok((Socket::Unix(stream), _)) if !PortKind::Client.may_keep(&stream) => {}

@@ -1,11 +1,15 @@
 //! The state that the accept loops and all connections share.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use tokio::{
     runtime::Handle,
     sync::{Notify, Semaphore},
     task::yield_now,
+    time::sleep,
 };
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use trellis_node::{Budget, ClientLog, SessionReply};
@@ -23,6 +27,9 @@ const CONCURRENT_FETCHES_MAX: usize = 8;
 
 /// The number of connections that may discard input in one round of the scheduler.
 const DISCARDS_PER_ROUND: usize = 16;
+
+/// See [`FrontendContext::throttle_accept`]. New connections then take at most 4 MiB per second.
+const THROTTLED_ACCEPT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Every connection may pipeline this many commands, even if others have used up the node's limit.
 const GUARANTEED_COMMANDS: usize = 8;
@@ -140,5 +147,47 @@ impl FrontendContext {
     pub(crate) async fn wait_for_discard_turn(&self) {
         let _turn = self.discard_turns.acquire().await;
         yield_now().await;
+    }
+
+    /// Delays the next `accept` while memory is short and refused bodies wait to be discarded.
+    ///
+    /// Thousands of such bodies take seconds to leave their socket buffers. A burst of connections
+    /// would use up the remaining memory sooner, so it waits in the kernel's backlog. Accepting
+    /// never stops, because a new client may be a worker that frees memory.
+    pub(crate) async fn throttle_accept(&self, is_memory_short: impl FnOnce() -> bool) {
+        let has_waiting_discards = self.discard_turns.available_permits() == 0;
+        if has_waiting_discards && is_memory_short() {
+            sleep(THROTTLED_ACCEPT_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn accepts_are_throttled_only_while_discards_wait_and_memory_is_short() {
+        let context = FrontendContext::new(&FrontendSettings::new(Vec::new()));
+        for (discards, is_short, expected) in [
+            (1_000, true, THROTTLED_ACCEPT_INTERVAL),
+            (1_000, false, Duration::ZERO),
+            (1, true, Duration::ZERO),
+        ] {
+            let mut turns = Vec::new();
+            for _ in 0..discards {
+                let mut turn = Box::pin(context.wait_for_discard_turn());
+                let first_poll = turn.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+                assert!(first_poll.is_pending());
+                turns.push(turn);
+            }
+            let started = Instant::now();
+            context.throttle_accept(|| is_short).await;
+            assert_eq!(started.elapsed(), expected, "{discards}, {is_short}");
+        }
     }
 }
