@@ -28,7 +28,8 @@ const CONCURRENT_FETCHES_MAX: usize = 8;
 /// The number of connections that may discard input in one round of the scheduler.
 const DISCARDS_PER_ROUND: usize = 16;
 
-/// See [`FrontendContext::throttle_accept`]. New connections then take at most 4 MiB per second.
+/// See [`FrontendContext::throttle_accept`]. At 20 KiB each, one listener's new connections then
+/// take about 4 MiB per second.
 const THROTTLED_ACCEPT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Every connection may pipeline this many commands, even if others have used up the node's limit.
