@@ -27,12 +27,13 @@ SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
 driver = . tests/scripts/target.sh; $(CARGO) build --profile fast --package $(1) --bin $(1) || exit;
 BENCH_BINARIES = $(call server,release) $(CARGO) build --release --package trellis-bench --bin trellis-bench || exit;
 
-.PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-php check-scripts docs reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check tolerance-check sqs-check bench-sqs
+.PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check server build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-php check-scripts docs reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check tolerance-check sqs-check bench-sqs
 
 define HELP
 Build and run
   run              Build and start a local cluster, and link the CLI to ./trellis; Ctrl-C stops it
                    (NODES=$(NODES) BASE_PORT=$(BASE_PORT) DATA_DIR=$(DATA_DIR); PROFILE=release for measurements)
+  server           Build optimized trellis, and print its path
   build            Build optimized trellis and trellis-bench
   install          Build trellis and copy it to PREFIX/bin (PREFIX=$(PREFIX) DESTDIR=)
   package          Build the archive, Debian package, Composer package, chart and image (OUT=$(OUT) IMAGE_REPOSITORY=trellis MANUAL_URL=)
@@ -111,11 +112,15 @@ help:
 
 # The cluster does not inherit the lock on the target directory, so other checkouts can build while it runs.
 run:
-	@$(INSTALL) build
-	@$(call server,$(or $(PROFILE),dev)) cli=$$server; \
+	@$(INSTALL) $(if $(filter-out dev,$(PROFILE)),build,dev)
+	@$(call server,$(or $(filter-out dev,$(PROFILE)),run)) cli=$$server; \
 		if [ -L trellis ] || [ ! -e trellis ]; then ln -sfn "$$server" trellis && cli=./trellis; fi; echo "The CLI is $$cli" >&2; \
 		[ $(or $(PROFILE),dev) != dev ] || echo "This server is unoptimized; use 'make run PROFILE=release' for measurements." >&2; \
 		exec "$$server" local --nodes $(NODES) --data-dir $(DATA_DIR) --base-port $(BASE_PORT) 7>&-
+
+server:
+	@$(INSTALL) build
+	@$(call server,release) echo "the binary is $$server" >&2
 
 build:
 	@$(INSTALL) build
@@ -123,7 +128,7 @@ build:
 
 install:
 	@d="$(DESTDIR)$(PREFIX)/bin"; until [ -e "$$d" ]; do d=$$(dirname "$$d"); done; [ -w "$$d" ] || \
-		{ echo "install: $$d is not writable; try PREFIX=\$$HOME/.local, or run 'make build' and copy its binary with sudo" >&2; exit 1; }
+		{ echo "install: $$d is not writable; try PREFIX=\$$HOME/.local, or run 'make server' and copy its binary with sudo" >&2; exit 1; }
 	@$(INSTALL) build
 	@$(call server,release) install -D -m 755 "$$server" "$(DESTDIR)$(PREFIX)/bin/trellis"
 	@echo "installed: $(DESTDIR)$(PREFIX)/bin/trellis" >&2
@@ -163,7 +168,7 @@ quick:
 	@$(CARGO) nextest run --profile quick $(addprefix --package=,$(patsubst trellis-trellis,trellis,$(CRATES:%=trellis-%)))
 
 check:
-	@$(INSTALL) build deploy dashboard php scripts
+	@$(INSTALL) dev deploy dashboard php scripts
 	@$(MAKE) --no-print-directory check-deploy check-dashboard check-php check-scripts
 	@$(CARGO) fmt --all --check
 	@$(CARGO) xtask tidy
@@ -211,7 +216,7 @@ docs:
 	@. tests/scripts/cache.sh; python3 tests/site/build.py "$(OUT)/manual"
 
 reference:
-	@$(INSTALL) build
+	@$(INSTALL) dev
 	@UPDATE_REFERENCE=1 $(CARGO) test --workspace --bin trellis reference::
 
 screenshots:

@@ -5,8 +5,9 @@
 #
 #   rust       a Rust toolchain in the build cache, unless the system has a recent one
 #   build      rust, a C++ compiler, libclang, Git and nc
-#   nextest    build, and the test runner
-#   test       build, curl, beanstalkd and HAProxy
+#   dev        build, and Maven if it can be installed, so that unoptimized builds download RocksDB
+#   nextest    dev, and the test runner
+#   test       dev, curl, beanstalkd and HAProxy
 #   faults     test, tolerance, and the tools that inject network, clock and disk faults
 #   soak       faults, and QEMU for older processors
 #   clients    test, sqs, dashboard, nginx, the client libraries of six languages, and a browser
@@ -76,7 +77,8 @@ missing_go_for() {
 expand() {
     case $1 in
         build) expand rust ;;
-        nextest | test | package) expand build ;;
+        dev | package) expand build ;;
+        nextest | test) expand dev ;;
         faults) expand test; expand tolerance ;;
         soak) expand faults ;;
         clients) expand test; expand sqs; expand dashboard ;;
@@ -147,6 +149,7 @@ missing_packages() {
 install_into_cache() {
     case $1 in
         rust) install_rust ;;
+        dev) install_maven ;;
         nextest) install_nextest ;;
         test) unpack beanstalkd beanstalkd; unpack haproxy haproxy ;;
         clients) unpack nginx nginx-light; sh tests/clients/build.sh ;;
@@ -208,6 +211,15 @@ install_rust() {
     ln -s "rustup/toolchains/$rust_wanted-$host/bin" "$place/bin"
     hash -r
     rust_is_new_enough || die "the toolchain in $place does not run; $advice"
+}
+
+# Maven only saves time, so a user without root goes on without it. It is not needed once the cache has a RocksDB.
+install_maven() {
+    has mvn && return 0
+    for library in "$BUILD_CACHE"/rocksdb/*/maven/librocksdb.so "$BUILD_CACHE"/rocksdb/*/*/librocksdb.a; do
+        [ ! -e "$library" ] || return 0
+    done
+    (apt_install maven) || say "install: continuing without Maven; the first build compiles RocksDB instead of downloading it"
 }
 
 # Debian has no cargo-nextest. conda-forge has a binary; without micromamba it is compiled.

@@ -53,9 +53,9 @@ if [ ! -x "$program" ]; then
     sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
     sed -n '/^\[profile\./,$p' Cargo.toml >>"$source/Cargo.toml"
     # The checker is compiled only because the empty test could use it.
-    sed -i '/^\[profile\.dev\.package\]$/a trellis-checker.opt-level = 0' "$source/Cargo.toml"
+    sed -i '/^trellis-checker = { opt-level/d' "$source/Cargo.toml"
     # Releases up to 0.3.0 have a prerelease of openraft, whose debug assertions fail during a purge.
-    printf '[profile.dev.package.openraft]\ndebug = 0\ndebug-assertions = false\n' >>"$source/Cargo.toml"
+    sed -i '/^openraft\.opt-level/a openraft.debug-assertions = false' "$source/Cargo.toml"
     # A release with another build script may not find the cached RocksDB. These variables make Cargo rebuild the bindings.
     if ! git diff --quiet "$commit" -- crates/store/build; then
         version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/.*+\(.*\)"$/\1/p;}' "$source/Cargo.lock")

@@ -18,7 +18,7 @@ runs:
         path: ~/.cache/trellis
         key: ${{ inputs.cache }}-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'tests/scripts/*.sh', 'crates/store/build/*') }}
         restore-keys: ${{ inputs.cache }}-${{ runner.arch }}-
-    # It provides binaries of RocksDB and the test runner, which would otherwise be compiled.
+    # It provides binaries of the test runner and other tools, which would otherwise be compiled.
     - uses: mamba-org/setup-micromamba@v3
     # Root is needed for the tests that inject network and disk faults. Root has no Rust, so make installs the pinned version.
     - name: make ${{ inputs.arguments }}

@@ -6,12 +6,13 @@
 //! It does nothing if `ROCKSDB_COMPILE` is enabled, or if `ROCKSDB_LIB_DIR` names a directory that
 //! has a library, or is not set: `cargo install --git` does not read the configuration file.
 
-mod conda;
+mod download;
 mod source;
 
 use std::{
     env,
     fs::{self, File},
+    io::Write as _,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -53,21 +54,30 @@ fn find_or_build_library() -> Result<PathBuf> {
     // A binary that links the download runs only while the cache exists, so optimized builds never
     // use it.
     if cargo_env("PROFILE")? == "debug" && cargo_env("HOST")? == cargo_env("TARGET")? {
-        let downloaded = cache.join("conda-forge/librocksdb.so");
+        let downloaded = cache.join("maven/librocksdb.so");
         if downloaded.exists() {
             return Ok(downloaded);
         }
-        if !compiled.exists() && conda::is_available() {
+        if !compiled.exists() {
             match create_once(&downloaded, |output| {
-                conda::install(&sources.version, &downloaded, output)
+                download::install(Path::new("mvn"), &sources.version, &downloaded, output)
             }) {
                 Ok(()) => return Ok(downloaded),
-                Err(error) => println!("cargo::warning=compiling RocksDB, because {error:#}"),
+                Err(error) => announce(&format!("compiling RocksDB, because {error:#}")),
             }
         }
     }
     create_once(&compiled, |output| sources.compile(output))?;
     Ok(compiled)
+}
+
+/// Reports a warning. Cargo shows it only when this script has ended, which can be many minutes
+/// later, so it also goes to the terminal if there is one.
+fn announce(warning: &str) {
+    println!("cargo::warning={warning}");
+    if let Ok(mut terminal) = File::options().write(true).open("/dev/tty") {
+        let _ = writeln!(terminal, "\nwarning: {warning}");
+    }
 }
 
 /// Creates `library` atomically unless it exists. `write_library` gets a path in an empty directory

@@ -34,12 +34,14 @@ use args::Cli;
 ///
 /// It serves only Rust code, and RocksDB keeps the system allocator. If jemalloc replaced `malloc`,
 /// the process would hang under libfaketime, which the fault tests use.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// jemalloc's options. By default it keeps freed pages for 10 s, in four arenas per core of the
 /// host. A burst of one kind of request then adds to the next, which can exceed a container's
 /// memory limit.
+#[cfg(feature = "jemalloc")]
 #[expect(unsafe_code, reason = "jemalloc reads this symbol as a C string")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static ALLOCATOR_OPTIONS: &[u8; 29] = b"narenas:4,dirty_decay_ms:500\0";

@@ -105,6 +105,29 @@ fn a_non_root_user_gets_one_message_with_all_missing_packages() {
 }
 
 #[test]
+fn a_non_root_user_goes_on_without_maven() {
+    let home = temporary_dir().expect("a directory");
+    let bin = home.path().join("bin");
+    fs::create_dir(&bin).expect("a directory");
+    let basics = "awk cat dirname flock grep head mkdir nproc sed sh sort tr uname";
+    for tool in basics.split(' ') {
+        symlink(Path::new("/usr/bin").join(tool), bin.join(tool)).expect("a link");
+    }
+    for tool in "apt-get ar cargo cc clang g++ git make nc rustc".split(' ') {
+        write_script(&bin.join(tool), "echo rustc 9.0.0");
+    }
+    write_script(&bin.join("id"), "echo 1000");
+    let output = shell(
+        home.path(),
+        "",
+        "PATH=~/bin sh tests/scripts/install.sh dev",
+    );
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+    assert!(errors.contains("continuing without Maven"), "{errors}");
+}
+
+#[test]
 fn another_operating_system_is_told_at_once_what_to_do() {
     let home = temporary_dir().expect("a directory");
     write_script(&home.path().join("uname"), "echo Darwin");
