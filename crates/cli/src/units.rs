@@ -70,8 +70,16 @@ pub fn seconds_within<N: From<u32>>(
 
 /// Parses `1000`, `10MB` or `1.5GiB` as bytes.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let size = text.trim().parse::<ByteSize>();
-    size.map(|size| size.as_u64()).map_err(|_| {
+    // Copied text can have a no-break space before its unit, which the parser would refuse.
+    let spaced = text.trim().replace(char::is_whitespace, " ");
+    // The parser would read "1.000", which is a thousand in many countries, as one byte.
+    let is_fraction_of_bytes = spaced.contains('.') && !spaced.contains(char::is_alphabetic);
+    let size = if is_fraction_of_bytes {
+        None
+    } else {
+        spaced.parse::<ByteSize>().ok()
+    };
+    size.map(|size| size.as_u64()).ok_or_else(|| {
         format!("invalid size {text:?}; expected bytes or a value such as 500kB, 10MB or 10MiB")
     })
 }
@@ -177,6 +185,7 @@ mod tests {
             ("1000", 1_000),
             ("10MB", 10_000_000),
             ("10 mb", 10_000_000),
+            ("10\u{a0}MB", 10_000_000),
             ("10MiB", 10 << 20),
             ("256Mi", 256 << 20),
             ("1.5GiB", 3 << 29),

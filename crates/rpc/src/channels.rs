@@ -217,6 +217,8 @@ pub fn server_builder() -> Server {
         // A process that resumes after a pause finds many requests that were canceled meanwhile.
         // The default limit would close the connection.
         .http2_max_pending_accept_reset_streams(Some(4_096))
+        // No limit, for the same reason as in `Peers`: the count of these errors never falls.
+        .http2_max_local_error_reset_streams(None)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
