@@ -29,7 +29,7 @@ COPY LICENSE-APACHE LICENSE-MIT /
 
 # This base image provides the C and C++ libraries, CA certificates, and the user nonroot (65532).
 FROM gcr.io/distroless/cc-debian13:nonroot
-ARG VERSION=0.6.0
+ARG VERSION=0.7.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="trellis" \
       org.opencontainers.image.description="A replicated, highly available beanstalkd" \

@@ -2,7 +2,7 @@
 # Writes the archive that tests/e2e/upgrade/data_dirs opens, with the binary of a release that has managed queues. Needs curl, jq, nc,
 # libfaketime, strace, and root so that strace can attach to the node.
 #
-#   sh tests/folders/write-managed.sh 0a92129
+#   sh tests/folders/write-managed.sh ce5ddb2
 #
 # The archive has a data directory as kill -9 left it (node-0), a backup (backup.trellis), the release's own API
 # responses (expected.json), and a token and a webhook secret that are valid only for this data. Write it once per release.
@@ -41,6 +41,7 @@ await default '.name == "default"'
 . ./level-4.sh
 . ./level-5.sh
 . ./level-6.sh
+. ./level-7.sh
 
 # Message 1 is a dead letter, 2 awaits a retry and blocks 3, and 4 has another key.
 queues create ledger --per-key-ordered --per-key-fair --dead-letter-queue failed --create-dead-letter-queue
@@ -70,6 +71,7 @@ write_level_6_uncached_bodies
 write_level_3_state
 write_level_4_state
 write_level_5_state
+write_level_7_state
 write_level_6_state
 "$program" snapshot
 
@@ -91,6 +93,7 @@ api queues/ticks/actions -d "{\"action\": \"move\", \"to\": \"batch\", \"ids\": 
 write_level_3_log
 write_level_5_log
 write_level_6_log
+write_level_7_log
 
 paths='schedules tokens queues/ledger/keys'
 for queue in ledger failed limited plain hook batch ticks schedule%2Fonce archived options events.fifo; do
@@ -119,5 +122,5 @@ api queues/changing | jq -e '.settings_pending > 0'
 kill -9 $node $tracer
 wait $node || true
 rm -f "$work/node-0/LOCK" "$work/node-0/pid"
-tar -c -z --sparse --owner=0 --group=0 -f "$commit.tar.gz" -C "$work" node-0 backup.trellis expected.json token secret level-3 level-4 level-5 level-6
+tar -c -z --sparse --owner=0 --group=0 -f "$commit.tar.gz" -C "$work" node-0 backup.trellis expected.json token secret level-3 level-4 level-5 level-6 level-7
 ls -l "$commit.tar.gz"

@@ -7,7 +7,7 @@ from pathlib import Path
 from .clients import report_loads, start_loads
 from .release import DEPLOY, Release, image_values, machines, only_on
 
-PREVIOUS_RELEASE = "0a92129"
+PREVIOUS_RELEASE = "ce5ddb2"
 # The last release whose chart lets pods share a machine by default.
 UNSPREAD_RELEASE = "1f0abf3"
 

@@ -137,6 +137,11 @@ fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
 }
 
 #[test]
+fn release_ce5ddb2_serves_send_and_worker() {
+    check_send_and_worker(Release::V0_6);
+}
+
+#[test]
 fn release_0a92129_serves_send_and_worker() {
     check_send_and_worker(Release::V0_5);
 }

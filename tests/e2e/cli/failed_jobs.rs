@@ -78,6 +78,11 @@ fn no_form_of_retry_repeats_work() {
 }
 
 #[test]
+fn release_ce5ddb2_repeats_no_work_in_any_form_of_retry() {
+    check_retries(Shell::with_server(&Release::V0_6.binary(), 1));
+}
+
+#[test]
 fn release_0a92129_repeats_no_work_in_any_form_of_retry() {
     check_retries(Shell::with_server(&Release::V0_5.binary(), 1));
 }

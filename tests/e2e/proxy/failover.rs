@@ -147,6 +147,11 @@ fn a_rolling_restart_does_not_wait_for_running_jobs() {
 }
 
 #[test]
+fn release_ce5ddb2_and_this_one_resume_the_sessions_of_both_proxies() {
+    check_sessions_beside(Release::V0_6);
+}
+
+#[test]
 fn release_0a92129_and_this_one_resume_the_sessions_of_both_proxies() {
     check_sessions_beside(Release::V0_5);
 }

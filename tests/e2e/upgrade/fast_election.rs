@@ -11,16 +11,16 @@ use trellis_testkit::{
 };
 
 #[test]
-fn release_0a92129_as_leader_is_replaced_by_a_fast_election() {
-    let (old, new) = (Release::V0_5.binary(), trellis_binary().expect("a binary"));
+fn release_ce5ddb2_as_leader_is_replaced_by_a_fast_election() {
+    let (old, new) = (Release::V0_6.binary(), trellis_binary().expect("a binary"));
     for (candidate, voter) in [(&new, &new), (&new, &old), (&old, &new)] {
         check_election(&old, candidate, voter);
     }
 }
 
 #[test]
-fn release_0a92129_as_follower_replaces_a_new_leader_by_a_fast_election() {
-    let (old, new) = (Release::V0_5.binary(), trellis_binary().expect("a binary"));
+fn release_ce5ddb2_as_follower_replaces_a_new_leader_by_a_fast_election() {
+    let (old, new) = (Release::V0_6.binary(), trellis_binary().expect("a binary"));
     for (candidate, voter) in [(&old, &old), (&new, &old), (&old, &new)] {
         check_election(&new, candidate, voter);
     }
@@ -30,7 +30,7 @@ fn release_0a92129_as_follower_replaces_a_new_leader_by_a_fast_election() {
 /// that runs `candidate` campaigns, unless the other one alone has the leader's last entry.
 fn check_election(leader: &Path, candidate: &Path, voter: &Path) {
     println!("leader {leader:?}, candidate {candidate:?}, voter {voter:?}");
-    let mut nodes = Nodes::prepare(3, &Release::V0_5.binary());
+    let mut nodes = Nodes::prepare(3, &Release::V0_6.binary());
     nodes.start_all();
     // Among equal logs, the highest ID campaigns.
     let mut followers = [1, 2];

@@ -10,6 +10,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use trellis_queue::Feature;
 use trellis_testkit::{
     Release,
     process::{Nodes, trellis_binary},
@@ -21,6 +22,16 @@ use tungstenite::{Message, WebSocket};
 /// A send request with unusual formatting. Re-encoding it would change its spacing and field order,
 /// and with them its idempotency fingerprint.
 const SEND: &str = r#"{ "priority" : 7,  "body" : {"z": 1.50, "a": "\u0041"} }"#;
+
+#[test]
+fn release_ce5ddb2_serves_every_route_after_only_group_0_is_upgraded() {
+    check_upgrade_of(Release::V0_6, 0);
+}
+
+#[test]
+fn release_ce5ddb2_serves_every_route_after_only_group_1_is_upgraded() {
+    check_upgrade_of(Release::V0_6, 1);
+}
 
 #[test]
 fn release_0a92129_serves_every_route_after_only_group_0_is_upgraded() {
@@ -94,10 +105,13 @@ fn check_upgrade_of(release: Release, upgraded: usize) {
         }
     }
     check_both_directions(apis, &routes, "unfinished");
-    check_conversion_is_refused(user_at(apis[upgraded]), upgraded);
+    let has_conversion = Feature::AutomaticConversion.is_enabled_at(release.level);
+    if !has_conversion {
+        check_conversion_is_refused(user_at(apis[upgraded]), upgraded);
+    }
     user_at(group.admin_address(0)).expect_ok("POST", "/upgrade/finish", Value::Null);
     check_both_directions(apis, &routes, "finished");
-    if upgraded == 0 {
+    if upgraded == 0 && !has_conversion {
         check_convert_permission(apis);
     }
 }

@@ -74,6 +74,11 @@ fn levels(nodes: &Nodes) -> [Option<u64>; 3] {
 }
 
 #[test]
+fn release_ce5ddb2_is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
+    check_upgrade_from(Release::V0_6);
+}
+
+#[test]
 fn release_0a92129_is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
     check_upgrade_from(Release::V0_5);
 }

@@ -77,9 +77,18 @@ fn release_7a32837_gives_a_restricted_client_nothing_until_its_upgrade_is_finish
 }
 
 #[test]
+fn release_ce5ddb2_in_another_shard_hides_neither_default_nor_a_skipped_tube() {
+    check_replies_beside(Release::V0_6);
+}
+
+#[test]
 fn release_0a92129_in_another_shard_hides_neither_default_nor_a_skipped_tube() {
+    check_replies_beside(Release::V0_5);
+}
+
+fn check_replies_beside(release: Release) {
     // The old shard owns `default`, and the tubes that the client may not watch.
-    let [old, mut new] = start_old_groups(Release::V0_5);
+    let [old, mut new] = start_old_groups(release);
     let apis = [&old, &new].map(api_address);
     restrict_loopback(&mut new, &["admin:g1.shop"]);
     replace_binary(&mut new);

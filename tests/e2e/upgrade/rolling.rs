@@ -101,6 +101,11 @@ fn assert_queues_unavailable(api: SocketAddr) {
 }
 
 #[test]
+fn release_ce5ddb2_is_upgraded_rolled_back_and_upgraded_again_under_load() {
+    check_upgrade_from(Release::V0_6);
+}
+
+#[test]
 fn release_0a92129_is_upgraded_rolled_back_and_upgraded_again_under_load() {
     check_upgrade_from(Release::V0_5);
 }
@@ -176,6 +181,15 @@ fn check_upgrade_from(release: Release) {
     });
     sample_jobs.assert_unchanged(nodes.address(2));
     nodes.put_and_reserve(0, 1, "at the new level");
+
+    if release.level == FEATURE_LEVEL {
+        // The level has not risen, so a rollback remains possible.
+        for node in 0..3 {
+            replace_binary(&mut nodes, node, &old);
+        }
+        sample_jobs.assert_unchanged(nodes.address(2));
+        return;
+    }
 
     // At the new feature level, the old binary refuses to start and leaves the data directory
     // usable.

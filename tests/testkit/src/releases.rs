@@ -47,6 +47,11 @@ impl Release {
         commit: "0a92129",
         level: 6,
     };
+    /// Release 0.6.0.
+    pub const V0_6: Self = Self {
+        commit: "ce5ddb2",
+        level: 7,
+    };
 
     /// Returns the path of the release's binary, and builds it first if it is not cached. Panics if
     /// the build fails.

@@ -15,6 +15,13 @@ use trellis_types::Timestamp;
 
 use super::{decode_batch, decode_leader_command};
 
+/// The feature level of the latest release. It equals [`FEATURE_LEVEL`] until a change needs a new
+/// level.
+const RELEASED_LEVEL: u32 = 7;
+
+// At most one level is unreleased, so raising the level twice requires a new log.
+const _: () = assert!(FEATURE_LEVEL - RELEASED_LEVEL <= 1);
+
 fn frame(log: &mut Bytes) -> Bytes {
     let length = log.get_u16();
     log.split_to(length.into())
@@ -22,7 +29,7 @@ fn frame(log: &mut Bytes) -> Bytes {
 
 #[test]
 fn the_log_of_every_release_replays_to_its_digests() {
-    for level in 1..FEATURE_LEVEL {
+    for level in 1..=RELEASED_LEVEL {
         let path = format!("../../tests/logs/level-{level}.zst");
         let file = File::open(&path).expect("each release has a log: see tests/logs/record.sh");
         let mut log = Bytes::from(zstd::decode_all(file).unwrap());

@@ -1,5 +1,5 @@
-//! The archive of release 0.5.0, which also has failed jobs with traces, and history records whose
-//! bodies are not yet copied. See `tests/folders/level-6.sh`.
+//! The archives from release 0.5.0 on, which also have failed jobs with traces, and history records
+//! whose bodies are not yet copied. See `tests/folders/level-6.sh`.
 
 use serde_json::json;
 use trellis_testkit::{Release, user::text};
@@ -34,7 +34,17 @@ impl ReleaseFixture {
 
 #[test]
 fn the_data_directory_is_intact_and_its_unresolved_failed_jobs_can_be_retried() {
-    let fixture = level_5::check_data_directory(Release::V0_5);
+    check_data_directory(Release::V0_5);
+}
+
+#[test]
+fn the_backup_is_restored_with_its_counters_and_without_its_failed_jobs() {
+    check_backup(Release::V0_5);
+}
+
+/// Returns the running node, for the checks of later levels.
+pub(super) fn check_data_directory(release: Release) -> ReleaseFixture {
+    let fixture = level_5::check_data_directory(release);
     assert_eq!(fixture.assert_responses("level-6/responses.json"), 1);
     assert_eq!(fixture.assert_responses("level-6/history.json"), 5);
     fixture.assert_uncopied_bodies_are_intact();
@@ -46,14 +56,15 @@ fn the_data_directory_is_intact_and_its_unresolved_failed_jobs_can_be_retried() 
         &json!([{ "body": { "place": "stored" } }, { "body": { "place": "logged" } }]),
         "the dismissed job is not retried",
     );
+    fixture
 }
 
 /// The queue had two unresolved failed jobs. They were in history, which a backup omits.
-#[test]
-fn the_backup_is_restored_with_its_counters_and_without_its_failed_jobs() {
-    let fixture = level_5::check_backup(Release::V0_5);
+pub(super) fn check_backup(release: Release) -> ReleaseFixture {
+    let fixture = level_5::check_backup(release);
     assert_eq!(fixture.assert_responses("level-6/responses.json"), 1);
     assert_eq!(fixture.get("/queues/payments")["failed_jobs"], 0);
     fixture.retry_failed_payments();
     assert!(fixture.pull("payments").is_empty());
+    fixture
 }

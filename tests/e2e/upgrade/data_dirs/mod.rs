@@ -5,6 +5,7 @@ mod level_3;
 mod level_4;
 mod level_5;
 mod level_6;
+mod level_7;
 
 use std::{
     fs,
@@ -24,7 +25,7 @@ use trellis_testkit::{
 };
 
 /// Fields that depend on the time, on connections, or on what the running process has measured.
-const VOLATILE: [&str; 19] = [
+const VOLATILE: [&str; 20] = [
     "started_at",
     "complete_since",
     "summary",
@@ -43,8 +44,9 @@ const VOLATILE: [&str; 19] = [
     "workers_found",
     "workers_wanted",
     "examined",
-    // A restore resets this count, so `level_6` checks it separately.
+    // A restore changes these counts, so `level_6` and `level_7` check them separately.
     "failed_jobs",
+    "expired_failed_jobs",
 ];
 
 /// One node of the current build, and an unpacked archive of files that an earlier release wrote.

@@ -46,7 +46,8 @@ impl Timers {
         let is_current = trellis_binary().is_ok_and(|current| current == binary);
         let is_binary_of =
             |release: &Release| binary.ends_with(Path::new(release.commit).join("trellis"));
-        if !is_current && ![Release::V0_4, Release::V0_5].iter().any(is_binary_of) {
+        let releases_with_timers = [Release::V0_4, Release::V0_5, Release::V0_6];
+        if !is_current && !releases_with_timers.iter().any(is_binary_of) {
             return Vec::new();
         }
         let slow_node = ("TRELLIS_SLOW_NODE_MS", self.slow_node_delay());
