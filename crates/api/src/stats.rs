@@ -12,6 +12,10 @@ use crate::{fields::present, queues::Queue};
 pub struct Stats {
     /// The current state.
     pub queue: Queue,
+    /// The shard that owns the queue. Omitted by an unsharded cluster and by earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u16, required = false)]
+    pub group: Option<GroupId>,
     /// The number of messages in all states.
     pub backlog: u64,
     /// Counters since the queue was created. Omitted for a plain tube.

@@ -2,6 +2,7 @@
 
 mod args;
 mod commands;
+pub(crate) mod coverage;
 mod directory;
 mod files;
 mod reader;

@@ -228,6 +228,16 @@ impl BeanstalkClient {
         Ok(())
     }
 
+    /// Switches to a tube with a random name, by which another connection can recognize this
+    /// server.
+    pub(crate) fn use_marker_tube(&mut self) -> Result<TubeName, ServerError> {
+        let name = format!("trellis-import-{:016x}", rand::random::<u64>());
+        let name = TubeName::parse(name.as_bytes())
+            .map_err(|error| ServerError::new(error.to_string()))?;
+        self.use_tube(&name)?;
+        Ok(name)
+    }
+
     /// Makes `tube` the only watched tube.
     pub(crate) fn watch_only(&mut self, tube: &TubeName) -> Result<(), ServerError> {
         if self.watched != *tube {

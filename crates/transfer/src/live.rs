@@ -6,6 +6,8 @@
 //! If the delete finds that someone else has taken the original, the copy is deleted instead. If
 //! that fails too, the job is reported as a possible duplicate.
 
+mod queue_risks;
+
 use std::{
     collections::BTreeSet,
     thread,
@@ -15,6 +17,7 @@ use std::{
 use bytes::Bytes;
 use trellis_api::tokens::Access;
 use trellis_cli::{
+    confirm::accept_loss,
     exit::{Exit, Failure},
     output::notice,
 };
@@ -69,10 +72,15 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
         }
     }
     let omits_tubes = !args.tubes.is_empty() || warn_of_hidden_tubes(from);
-    let warnings = find_risks(&mut source, &target, &args.to).map_err(ServerError::into_failure)?;
+    let mut warnings =
+        find_risks(&mut source, &target, &args.to).map_err(ServerError::into_failure)?;
     for warning in &warnings {
         notice(warning);
     }
+    let queue_warnings = queue_risks::warnings(from, &args.credentials, &tubes)
+        .map_err(ServerError::into_failure)?;
+    accept_loss(&queue_warnings, &args.confirm)?;
+    warnings.extend(queue_warnings);
     if args.confirm.dry_run {
         let counts = tubes.into_iter().map(|tube| (tube.name, tube.counts));
         print_dry_run(counts.collect(), &[], &warnings, args.json);
@@ -115,7 +123,7 @@ fn find_risks(source: &mut Source, target: &Target, to: &str) -> Result<Vec<Stri
 /// Returns whether both connections lead to the same server or cluster. It creates a tube with a
 /// random name on the target, and looks for that tube on the source.
 fn is_same_server(source: &mut Source, target: &mut Target) -> Result<bool, ServerError> {
-    let stats = Request::StatsTube(target.use_marker_tube()?);
+    let stats = Request::StatsTube(target.client.use_marker_tube()?);
     let (source, target) = (&mut source.client, &mut target.client);
     let (restricted, other) = match source.call(stats.clone())? {
         Reply::Ok(_) => return Ok(true),

@@ -7,14 +7,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use serde::Deserialize as _;
 use trellis_api::queues::Queues;
+use trellis_types::GroupId;
 
 use super::status::{StatusSummary, format_readiness, member_table};
 use crate::{
     args::{AdminArgs, EitherPortArgs},
     exit::Failure,
     output::{
-        check_printed, failed_job_count, notice, print, table::queue_table,
+        check_printed, failed_job_count, notice, print, print_stderr, table::queue_table,
         unreachable_groups_warning,
     },
 };
@@ -105,7 +107,10 @@ pub fn tubes(
         }
     };
     if as_json {
-        print(&format!("{:#}\n", response.into_result()?));
+        let page = response.into_result()?;
+        let silent: Vec<GroupId> = Vec::deserialize(&page["silent_groups"]).unwrap_or_default();
+        print_stderr(&unreachable_groups_warning(&silent).unwrap_or_default());
+        print(&format!("{page:#}\n"));
     } else {
         print(&tube_table(&response.parse()?));
     }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 use trellis_api::{
     Code, IDEMPOTENCY_KEY, Operation, Precondition, Problem, Request,
     queues::{Queue, QueueQuery},
@@ -217,6 +217,21 @@ impl Client {
         let shards = shards.join(" and ");
         let reason = format!("the change has missed any queues of {shards}; run it again");
         Err(Failure::new(Exit::Temporary, reason))
+    }
+
+    /// Returns the shards that were missing from any response so far.
+    pub(crate) fn silent_groups(&self) -> Vec<GroupId> {
+        self.missed_groups().iter().copied().collect()
+    }
+
+    /// Adds `silent_groups` to an object that combines several responses, as the API does to a
+    /// single one. The field is omitted if every shard has responded.
+    pub(crate) fn with_silent_groups(&self, mut report: Value) -> Value {
+        let groups = self.silent_groups();
+        if !groups.is_empty() {
+            report["silent_groups"] = json!(groups);
+        }
+        report
     }
 
     fn missed_groups(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {

@@ -9,6 +9,7 @@ use trellis_api::{
     },
     schedules::{self, NewSchedule, Schedule, ScheduleName, schedule_queue_name},
 };
+use trellis_types::GroupId;
 
 use super::{
     args::{CreateArgs, Missed, SchedulesCommand},
@@ -175,6 +176,8 @@ struct Page {
     schedules: Vec<Box<RawValue>>,
     #[serde(skip_serializing)]
     next: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    silent_groups: Vec<GroupId>,
 }
 
 fn list(common: &CommonArgs) -> Result<(), Failure> {
@@ -192,6 +195,7 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
         let all = serde_json::to_string_pretty(&Page {
             schedules,
             next: None,
+            silent_groups: client.silent_groups(),
         });
         print(&format!("{}\n", all.map_err(invalid_response)?));
         return Ok(());

@@ -137,7 +137,8 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
     }
     if common.json {
         let webhooks: Vec<_> = webhooks.into_iter().map(|(_, consumer)| consumer).collect();
-        print(&format!("{:#}\n", json!({ "webhooks": webhooks })));
+        let report = client.with_silent_groups(json!({ "webhooks": webhooks }));
+        print(&format!("{report:#}\n"));
         return Ok(());
     }
     let mut rows = vec![["queue", "url", "ready", "state"].map(str::to_owned)];

@@ -75,7 +75,7 @@ pub enum QueuesCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Show the status, settings, backlog, counters and webhook of a queue.
+    /// Show the status, settings, backlog, counters, webhook and shard of a queue.
     Stats {
         /// Queue name, or a pattern such as 'mail.*'.
         queue: String,

@@ -259,7 +259,7 @@ impl BulkAction<'_> {
         let total = targets.iter().map(|(_, ids)| ids.len() as u64).sum();
         if confirm.dry_run {
             print(&if common.json {
-                format!("{}\n", json!({ "count": total }))
+                format!("{}\n", client.with_silent_groups(json!({ "count": total })))
             } else {
                 format!(
                     "would {} {} of {pattern}{}\n",
@@ -286,7 +286,7 @@ impl BulkAction<'_> {
                 Ok(())
             },
         )?;
-        self.report(done, total, common);
+        self.report(client, done, total, common);
         client.require_all_shards()
     }
 
@@ -395,7 +395,7 @@ impl BulkAction<'_> {
         }
         let client = common.connect()?;
         let done = self.change(&client, queue, ids)?;
-        self.report(done, ids.len() as u64, common);
+        self.report(&client, done, ids.len() as u64, common);
         if self.verb == Verb::Delete && done < ids.len() as u64 {
             mention_failed_jobs(&client, queue, "dismiss", " ID");
         }
@@ -506,7 +506,7 @@ impl BulkAction<'_> {
             suggest_names(&client, queue, selection.filter.name.as_deref(), str::eq);
         }
         if selections.is_empty() && !confirm.dry_run {
-            self.report(0, 0, common);
+            self.report(&client, 0, 0, common);
             return client.require_all_shards();
         }
         let count = selections.iter().map(|(_, found)| found.count).sum();
@@ -529,7 +529,7 @@ impl BulkAction<'_> {
                 0 => json!({ "count": 0, "done": 0 }),
                 _ => json!({ "count": count }),
             };
-            print(&format!("{report}\n"));
+            print(&format!("{}\n", client.with_silent_groups(report)));
             return Ok(());
         }
         if !confirmed(&description, confirm)? {
@@ -559,17 +559,17 @@ impl BulkAction<'_> {
                 }
             },
         )?;
-        self.report(done, count, common);
+        self.report(&client, done, count, common);
         client.require_all_shards()
     }
 
-    fn report(self, done: u64, total: u64, common: &CommonArgs) {
+    fn report(self, client: &Client, done: u64, total: u64, common: &CommonArgs) {
         let skipped = match total.saturating_sub(done) {
             0 => String::new(),
             skipped => format!("; {skipped} skipped (changed in the meantime or not eligible)"),
         };
         print(&if common.json {
-            format!("{}\n", json!({ "done": done }))
+            format!("{}\n", client.with_silent_groups(json!({ "done": done })))
         } else {
             format!("{}: {}{skipped}\n", self.past_tense, message_count(done))
         });

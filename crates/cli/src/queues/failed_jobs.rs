@@ -380,9 +380,9 @@ impl<'a> Plan<'a> {
     pub(super) fn report(&self, tally: Tally, confirm: &ConfirmArgs, common: &CommonArgs) {
         let jobs = job_count(tally.done);
         match self.verb {
-            _ if confirm.dry_run => tally.print_dry_run(&self.describe(&jobs), common),
-            Verb::Retry => tally.print(&format!("retried: {jobs}"), common),
-            Verb::Dismiss => tally.print(&format!("dismissed: {jobs}"), common),
+            _ if confirm.dry_run => tally.print_dry_run(self.client, &self.describe(&jobs), common),
+            Verb::Retry => tally.print(self.client, &format!("retried: {jobs}"), common),
+            Verb::Dismiss => tally.print(self.client, &format!("dismissed: {jobs}"), common),
         }
     }
 }

@@ -37,7 +37,8 @@ pub(super) fn list(prefix: &str, common: &CommonArgs) -> Result<(), Failure> {
         let needs_attention = |queue: &Value| queue["status"]["needs_attention"] == true;
         queues.retain(|queue| queue["managed"] == true || needs_attention(queue));
         queues.sort_by_key(|queue| !needs_attention(queue));
-        print(&format!("{:#}\n", json!({ "queues": queues })));
+        let report = client.with_silent_groups(json!({ "queues": queues }));
+        print(&format!("{report:#}\n"));
         return Ok(());
     }
     let mut queues = all_queues(&client, prefix)?;
@@ -96,6 +97,9 @@ fn format_stats(stats: Stats) -> String {
     text += "\n";
     if let Some(status) = &queue.status {
         text += &format!("status: {}\n", format_status(status));
+    }
+    if let Some(group) = stats.group {
+        text += &format!("shard: {group}\n");
     }
     if stats.unmatched > 0 {
         text += &format!(

@@ -142,7 +142,7 @@ pub(super) fn print_each<T: DeserializeOwned>(
         }
     }
     print(&match common.json {
-        true => format!("{}\n", json!({ "queues": all })),
+        true => format!("{}\n", client.with_silent_groups(json!({ "queues": all }))),
         false if all.is_empty() => format!("{nothing}\n"),
         false => text,
     });

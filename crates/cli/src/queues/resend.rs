@@ -96,7 +96,7 @@ fn resend_failed(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Res
     })?;
     let (mut tally, full_keys) = plan.run(&args.confirm)?;
     tally.already_resent += already_resent;
-    report(tally, &plan.queues(), args);
+    report(client, tally, &plan.queues(), args);
     full_keys.require_none()
 }
 
@@ -148,7 +148,7 @@ fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> R
             },
         )?;
     }
-    report(tally, &queues, args);
+    report(client, tally, &queues, args);
     full_keys.require_none()
 }
 
@@ -156,11 +156,12 @@ fn describe(count: u64, queues: &str) -> String {
     format!("send {} of {queues} again", message_count(count))
 }
 
-fn report(tally: Tally, queues: &str, args: &ResendArgs) {
+fn report(client: &Client, tally: Tally, queues: &str, args: &ResendArgs) {
     if args.confirm.dry_run {
-        tally.print_dry_run(&describe(tally.done, queues), &args.common);
+        tally.print_dry_run(client, &describe(tally.done, queues), &args.common);
     } else {
         tally.print(
+            client,
             &format!("resent: {}", message_count(tally.done)),
             &args.common,
         );

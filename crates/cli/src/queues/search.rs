@@ -11,6 +11,7 @@ use trellis_api::{
     messages::{Message, MessageState},
     routes::SearchMessages,
 };
+use trellis_types::GroupId;
 
 use super::{
     args::{PageArgs, SearchArgs},
@@ -40,6 +41,9 @@ pub(super) struct CombinedResults {
     without_body: usize,
     /// The coverage of each queue that was searched.
     histories: BTreeMap<String, Coverage>,
+    /// The shards that did not respond, whose queues were not searched.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    silent_groups: Vec<GroupId>,
 }
 
 /// Runs `trellis queues search`.
@@ -301,6 +305,7 @@ fn search_queues(
             break;
         }
     }
+    results.silent_groups = client.silent_groups();
     Ok(results)
 }
 

@@ -6,6 +6,7 @@ use trellis_api::failed_jobs::DEADLINE_ADVICE;
 
 use crate::{
     args::CommonArgs,
+    client::Client,
     output::{notice, print},
 };
 
@@ -39,9 +40,9 @@ impl Tally {
     }
 
     /// Prints `summary`, such as `resent: 3 messages`, and what was skipped.
-    pub(super) fn print(self, summary: &str, common: &CommonArgs) {
+    pub(super) fn print(self, client: &Client, summary: &str, common: &CommonArgs) {
         print(&if common.json {
-            format!("{}\n", json!(self))
+            format!("{}\n", client.with_silent_groups(json!(self)))
         } else {
             format!("{summary}{}\n", self.format_skipped())
         });
@@ -49,12 +50,13 @@ impl Tally {
     }
 
     /// As [`Self::print`], for a dry run of `action`.
-    pub(super) fn print_dry_run(self, action: &str, common: &CommonArgs) {
+    pub(super) fn print_dry_run(self, client: &Client, action: &str, common: &CommonArgs) {
         if common.json {
-            print(&format!("{}\n", json!({ "count": self.done })));
+            let report = client.with_silent_groups(json!({ "count": self.done }));
+            print(&format!("{report}\n"));
             self.advise();
         } else {
-            self.print(&format!("would {action}"), common);
+            self.print(client, &format!("would {action}"), common);
         }
     }
 

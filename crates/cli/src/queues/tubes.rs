@@ -31,7 +31,7 @@ use crate::{
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "flattened arguments have no help text")]
 pub enum JobsCommand {
-    /// Show the status and the job counts of a tube.
+    /// Show the status, job counts and shard of a tube.
     Stats {
         /// Tube name, or a pattern such as 'mail.*'.
         tube: String,

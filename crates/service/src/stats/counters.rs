@@ -94,6 +94,7 @@ pub(crate) async fn stats(
         .map(|tube| data_plane.queue_metrics(|metrics| metrics.recent(tube, now)))
         .unwrap_or_default();
     Ok(Stats {
+        group: cx.local.routing().map(|(_, table)| table.owner(&name)),
         wait: percentiles(&times.wait),
         run: percentiles(&times.run),
         backlog: view.ready + view.delayed + view.in_flight + view.buried,

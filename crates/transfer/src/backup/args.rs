@@ -9,13 +9,15 @@ use trellis_cli::args::AdminArgs;
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
     /// Save a backup of a running cluster.
+    ///
+    /// Without --all-groups, it covers only the node's own shard, and warns if there are others.
     Save(SaveArgs),
     /// List the backups in a directory, newest first.
     #[command(aliases = ["ls"])]
     List {
         /// Backup directory.
         directory: PathBuf,
-        /// Also read and verify each backup.
+        /// Also read and verify each backup, and warn if a shard has none.
         #[arg(long)]
         verify: bool,
         /// Print JSON.

@@ -19,6 +19,7 @@ use trellis_types::GroupId;
 
 use super::{
     args::{BackupCommand, SaveArgs},
+    coverage::SAVE_ALL,
     directory::{self, with_latest},
     files::{self, BackupTarget},
     reader::{backup_failure, open, read_trailer, verify_file},
@@ -51,7 +52,18 @@ pub fn run(command: BackupCommand) -> Result<(), Failure> {
 fn save(args: &SaveArgs) -> Result<(), Failure> {
     let target = BackupTarget::create(&args.file, args.force, args.keep)?;
     let is_stdout = matches!(target, BackupTarget::Stdout);
-    let report = download(args, &args.admin.connect()?, None, target)?;
+    let admin = args.admin.connect()?;
+    let mut report = download(args, &admin, None, target)?;
+    // The backup is already stored, so a failure of this check is only a warning.
+    match other_groups(&admin, report.summary.group()) {
+        Ok(others) => report.summary.other_groups = Some(others),
+        Err(reason) => notice(&format!(
+            "warning: cannot check whether the cluster has other shards, which only {SAVE_ALL} would cover: {reason}"
+        )),
+    }
+    if let Some(warning) = report.summary.partial_warning() {
+        notice(&warning);
+    }
     if is_stdout {
         // Standard output carries the backup, so the report goes to standard error.
         print_stderr(&report.to_text());
@@ -61,6 +73,19 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
         print(&report.to_text());
     }
     Ok(())
+}
+
+/// Asks the node for the shards other than `saved`.
+fn other_groups(admin: &Client, saved: Option<GroupId>) -> Result<Vec<GroupId>, String> {
+    let overview: GroupsOverview = (admin.get("/v1/groups"))
+        .and_then(|response| response.parse())
+        .map_err(|failure| failure.message)?;
+    let groups = overview.groups.iter().map(|listed| listed.group);
+    let (own, others): (Vec<_>, Vec<_>) = groups.partition(|group| Some(*group) == saved);
+    if own.is_empty() {
+        return Err("the node does not list the shard that was saved".to_owned());
+    }
+    Ok(others)
 }
 
 /// Runs `trellis backup save --all-groups`. A shard that is down must not stop the backups of the
@@ -271,6 +296,12 @@ fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
 /// Runs `trellis backup verify`.
 fn verify(path: &Path, group: Option<u16>, as_json: bool) -> Result<(), Failure> {
     let report = with_latest(path, group, |file| verify_file(file, as_json))?;
+    // With `--group`, the user has asked for one shard.
+    if group.is_none()
+        && let Some(warning) = report.partial_warning()
+    {
+        notice(&warning);
+    }
     if as_json {
         print(&sorted_json(&report))
     } else {

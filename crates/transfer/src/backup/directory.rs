@@ -18,6 +18,7 @@ use trellis_store::{BackupError, BackupLineage, BackupReader};
 use trellis_types::GroupId;
 
 use super::{
+    coverage::{SAVE_ALL, shard_list},
     files,
     reader::{read_trailer, verify_file},
     selection::{Owner, choose_lineage},
@@ -221,6 +222,14 @@ pub(crate) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), 
         .into_iter()
         .map(|entry| describe(entry, verify, as_json))
         .collect();
+    let missing = missing_groups(&backups);
+    if !missing.is_empty() {
+        notice(&format!(
+            "warning: {} has no valid backup of {}. {SAVE_ALL} saves one backup of each shard",
+            directory.display(),
+            shard_list(&missing)
+        ));
+    }
     if as_json {
         print(&format!("{:#}\n", json!({ "backups": backups })));
     } else if backups.is_empty() {
@@ -234,6 +243,22 @@ pub(crate) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), 
         print(&align_columns(&[vec![heading], rows.collect()].concat()));
     }
     Ok(())
+}
+
+/// Returns the shards that have no usable backup, although the newest usable one names them. Only
+/// `--verify` reads a backup far enough to find those names.
+fn missing_groups(backups: &[ListedBackup]) -> Vec<GroupId> {
+    let usable = backups.iter().filter_map(|backup| match backup {
+        ListedBackup::Described {
+            summary,
+            error: None,
+        } => Some(summary),
+        ListedBackup::Described { .. } | ListedBackup::Unreadable { .. } => None,
+    });
+    let newest = usable.clone().next();
+    let mut groups = (newest.and_then(|summary| summary.other_groups.clone())).unwrap_or_default();
+    groups.retain(|group| usable.clone().all(|other| other.group() != Some(*group)));
+    groups
 }
 
 /// An item of `backup list`.
@@ -266,7 +291,7 @@ fn describe(entry: BackupEntry, verify: bool, is_quiet: bool) -> ListedBackup {
             bytes,
         ))
     });
-    let summary = match summary {
+    let mut summary = match summary {
         Ok(summary) => Box::new(summary),
         Err(error) => {
             return ListedBackup::Unreadable {
@@ -278,8 +303,14 @@ fn describe(entry: BackupEntry, verify: bool, is_quiet: bool) -> ListedBackup {
     };
     let error = if !summary.whole {
         Some("is truncated".to_owned())
-    } else if verify && let Err(failure) = verify_file(&entry.path, is_quiet) {
-        Some(failure.message.replacen(&format!("{name} "), "", 1))
+    } else if verify {
+        match verify_file(&entry.path, is_quiet) {
+            Ok(verified) => {
+                summary.other_groups = verified.other_groups;
+                None
+            }
+            Err(failure) => Some(failure.message.replacen(&format!("{name} "), "", 1)),
+        }
     } else {
         None
     };

@@ -9,7 +9,7 @@ use std::{
 use trellis_cli::exit::{Exit, Failure};
 use trellis_store::{BackupError, BackupReader, find_trailer, load_backup};
 
-use super::summary::BackupSummary;
+use super::{coverage::other_groups, summary::BackupSummary};
 use crate::progress::Progress;
 
 /// Converts an error in the backup called `name` to a message and an exit code.
@@ -68,7 +68,9 @@ pub(crate) fn verify_file(file: &Path, is_quiet: bool) -> Result<BackupSummary, 
     let (name, mut reader) = open(file)?;
     let mut progress = Progress::new(is_quiet);
     let on_progress = |reader: &BackupReader<_>| progress.update_backup("reading", reader);
-    load_backup(&mut reader, |_, _| Ok(()), on_progress)
+    let machine = load_backup(&mut reader, |_, _| Ok(()), on_progress)
         .map_err(|error| backup_failure(&name, &error))?;
-    Ok(BackupSummary::from_reader(&name, &reader))
+    let mut summary = BackupSummary::from_reader(&name, &reader);
+    summary.other_groups = Some(other_groups(machine.group(), machine.routing()));
+    Ok(summary)
 }

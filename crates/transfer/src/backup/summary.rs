@@ -8,6 +8,8 @@ use trellis_rpc::{ClusterId, pb};
 use trellis_store::{BackupLineage, BackupReader};
 use trellis_types::{GroupId, NodeId};
 
+use super::coverage;
+
 /// A backup as its header and trailer describe it. The field names are the keys of `--json`.
 #[derive(Debug, Serialize)]
 pub struct BackupSummary {
@@ -33,6 +35,9 @@ pub struct BackupSummary {
     /// block is unreadable.
     #[serde(flatten)]
     lineage: Option<Lineage>,
+    /// The cluster's other shards, which the backup does not cover. `None` if that is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) other_groups: Option<Vec<GroupId>>,
     /// The counts from the backup's trailer, or `None` if the trailer is missing.
     #[serde(flatten)]
     counts: Option<Counts>,
@@ -92,6 +97,7 @@ impl BackupSummary {
                 group: lineage.group,
                 ancestors: lineage.ancestors.iter().map(ToString::to_string).collect(),
             }),
+            other_groups: None,
             counts: trailer.map(|trailer| Counts {
                 jobs: trailer.ready + trailer.reserved + trailer.delayed + trailer.buried,
                 ready: trailer.ready,
@@ -105,6 +111,11 @@ impl BackupSummary {
 
     pub(super) fn group(&self) -> Option<GroupId> {
         self.lineage.as_ref().map(|lineage| lineage.group)
+    }
+
+    /// Returns a warning if the backup is known to lack other shards.
+    pub(super) fn partial_warning(&self) -> Option<String> {
+        coverage::partial_warning(&self.file, self.group()?, self.other_groups.as_ref()?)
     }
 
     pub(super) fn jobs(&self) -> Option<u64> {

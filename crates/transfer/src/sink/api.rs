@@ -1,43 +1,50 @@
-//! Finds the HTTP API of the cluster that an import writes to.
+//! Finds the HTTP API of the cluster that an import writes to or reads from.
 
 use std::{env, time::Duration};
 
 use trellis_api::{Code, tokens::Access};
-use trellis_cli::client::Client;
+use trellis_cli::client::{Client, Credentials};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::server::Target;
-use crate::args::ImportArgs;
+use crate::{args::ImportArgs, client::BeanstalkClient};
 
 /// The API port is this far above the beanstalkd port, both by default and in `trellis local`.
 const PORT_OFFSET: u16 = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a client for the target's HTTP API, or a message that explains why there is none.
-///
-/// It uses `--api` if given, and otherwise tries `TRELLIS_API` and the target's default API port.
-/// To verify that the API belongs to the same cluster, it creates a randomly named tube on the
-/// target and looks for it through the API, if the token may read that tube.
 pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, String> {
-    let to = &target.client.address.clone();
-    if target.client.stat("trellis-members").is_err() {
+    find_for(&mut target.client, args.api.as_deref(), &args.credentials)
+}
+
+/// Like [`find`], for the server that `client` is connected to.
+///
+/// It uses `given` if set, and otherwise tries `TRELLIS_API` and the server's default API port.
+/// To verify that the API belongs to the same cluster, it creates a randomly named tube on the
+/// server and looks for it through the API, if the token may read that tube.
+pub(crate) fn find_for(
+    client: &mut BeanstalkClient,
+    given: Option<&str>,
+    credentials: &Credentials,
+) -> Result<Client, String> {
+    let to = &client.address.clone();
+    if client.stat("trellis-members").is_err() {
         return Err(format!("{to} is a beanstalkd, which has no managed queues"));
     }
-    let marker = target
+    let marker = client
         .use_marker_tube()
         .map_err(|connection_error| connection_error.to_string())?;
     // Check that `marker`, the temporary tube that identifies the cluster, exists. If the import
     // has no permission on that tube, `use` succeeds without creating it.
     let lacks_marker = matches!(
-        target.client.call(Request::StatsTube(marker.clone())),
+        client.call(Request::StatsTube(marker.clone())),
         Ok(Reply::NotFound | Reply::UnknownCommand)
     );
     let connect = |address: &str, is_trusted: bool| {
-        let api =
-            Client::new(address.trim(), &args.credentials).map_err(|failure| failure.message)?;
+        let api = Client::new(address.trim(), credentials).map_err(|failure| failure.message)?;
         match api.queue(marker.as_str()) {
-            Ok(None) if lacks_marker => Err(target
-                .client
+            Ok(None) if lacks_marker => Err(client
                 .refusal(Access::Produce, &"trellis-import-*", "recognize its API")
                 .to_string()),
             Ok(None) => Err(format!(
@@ -52,7 +59,7 @@ pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, Str
             _ => Ok(api),
         }
     };
-    if let Some(address) = &args.api {
+    if let Some(address) = given {
         return connect(address, true);
     }
     let from_env = env::var("TRELLIS_API").unwrap_or_default();

@@ -188,14 +188,4 @@ impl Target {
             other => Err(self.client.unexpected("pause-tube", &other)),
         }
     }
-
-    /// Switches to a tube with a random name, by which another connection can recognize this
-    /// server.
-    pub(crate) fn use_marker_tube(&mut self) -> Result<TubeName, ServerError> {
-        let name = format!("trellis-import-{:016x}", rand::random::<u64>());
-        let name = TubeName::parse(name.as_bytes())
-            .map_err(|error| ServerError::new(error.to_string()))?;
-        self.client.use_tube(&name)?;
-        Ok(name)
-    }
 }

@@ -14,7 +14,7 @@ use trellis_cli::{
     output::{notice, print},
     utc,
 };
-use trellis_types::limits::BODY_BYTES_DEFAULT;
+use trellis_types::limits::{BODY_BYTES_DEFAULT, BODY_BYTES_MAX};
 use trellis_wire::binlog::{Header, State, encode_job, encode_version};
 
 use crate::{
@@ -29,7 +29,7 @@ const BINLOG_FILE_BYTES: u64 = 10 * 1024 * 1024;
 /// The suffix of a binlog file until the export is complete.
 const PARTIAL_SUFFIX: &str = ".part";
 
-/// Writes the binlog, and prints the command that starts beanstalkd on it.
+/// Writes the binlog, and prints how to start beanstalkd on it.
 pub(crate) fn export(args: &ExportArgs) -> Result<(), Failure> {
     let mut source = backup_file::read(&args.file, &args.tubes, false)?;
     let dir = &args.binlog;
@@ -44,21 +44,29 @@ pub(crate) fn export(args: &ExportArgs) -> Result<(), Failure> {
         notice(loss);
     }
     let count = source.jobs.len() as u64;
-    let command = format!(
-        "beanstalkd -b {} -z {}",
-        dir.display(),
-        // When beanstalkd reads its binlog, the CRLF after each body counts toward the size limit.
-        (longest + 2).max(BODY_BYTES_DEFAULT)
-    );
+    // When beanstalkd reads its binlog, the CRLF after each body counts toward the size limit.
+    let size_limit_min = (longest + 2).max(BODY_BYTES_DEFAULT);
     if args.json {
-        let summary = json!({ "jobs": count, "folder": dir, "longest": longest, "command": command, "lost": losses });
+        // A backup does not record `body_bytes_max`. A script runs this command as it is, so it has
+        // a limit that no cluster exceeds.
+        let size_limit = size_limit_min.max(BODY_BYTES_MAX);
+        let summary = json!({
+            "jobs": count,
+            "folder": dir,
+            "longest": longest,
+            "size_limit_min": size_limit_min,
+            "command": format!("beanstalkd -b {} -z {size_limit}", dir.display()),
+            "lost": losses,
+        });
         print(&format!("{summary:#}\n"));
     } else {
         print(&format!(
-            "wrote {} to {}, from the backup of {}. Make beanstalkd's user the owner of the directory, then run: {command}\n",
+            "wrote {} to {dir}, from the backup of {}. Make beanstalkd's user the owner of the directory, then start \
+             beanstalkd with -b {dir} and a -z of at least {size_limit_min}. Keep your current size limit \
+             (body_bytes_max) if it is higher\n",
             job_count_text(count),
-            dir.display(),
-            utc::format_time(source.managed.taken_at_ms())
+            utc::format_time(source.managed.taken_at_ms()),
+            dir = dir.display(),
         ));
     }
     Ok(())

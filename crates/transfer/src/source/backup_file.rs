@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs::File, io::BufReader, path::Path};
 
-use trellis_cli::exit::Failure;
+use trellis_cli::{exit::Failure, output::notice};
 use trellis_queue::{JobState, Row};
 use trellis_rpc::codec::decode_row;
 use trellis_store::{BackupError, BackupReader};
@@ -15,12 +15,13 @@ use super::{
     managed::ManagedMetadata,
 };
 use crate::{
-    backup::backup_failure,
+    backup::{backup_failure, coverage::transfer_warning},
     rows::{ClockPair, to_binlog_header},
 };
 
 /// Reads and verifies a whole backup, without keeping the bodies in memory. Damage is an error
-/// unless `salvage` is set, in which case damaged blocks are skipped and reported.
+/// unless `salvage` is set, in which case damaged blocks are skipped and reported. Warns if
+/// other shards may have some of the requested jobs.
 pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<FileSource, Failure> {
     let name = path.display().to_string();
     let to_failure = |error: BackupError| backup_failure(&name, &error);
@@ -33,6 +34,7 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
     let (mut managed, mut block_offsets) = (ManagedMetadata::new(clock), BTreeMap::new());
     let (mut jobs, mut damages) = (Vec::new(), Vec::new());
     let mut previous_was_intact = true;
+    let mut routing = None;
     for file_or_block in 1.. {
         let offset = reader.bytes_read();
         let result = match reader.next_block() {
@@ -70,6 +72,10 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
                 to_failure(BackupError::Damaged { location, detail })
             };
             let row = decode_row(&record.row).map_err(|error| damaged(error.to_string()))?;
+            if let Row::Routing(table) = row {
+                routing = Some(table);
+                continue;
+            }
             let Row::Job(job) = row else {
                 managed.add_row(row);
                 continue;
@@ -114,6 +120,11 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
                 });
             }
         }
+    }
+    if let Some(lineage) = reader.lineage()
+        && let Some(warning) = transfer_warning(&name, lineage.group, routing.as_deref(), tubes)
+    {
+        notice(&warning);
     }
     // Check that the requested tubes exist only if the backup is intact. In a damaged backup, a
     // tube may seem to be missing because its block is unreadable.
