@@ -458,3 +458,40 @@ fn delayed_messages_of_a_key_become_due_in_order() {
     }
     assert_eq!(bodies, (1..=2_500).collect::<Vec<_>>());
 }
+
+#[test]
+fn a_live_import_warns_of_the_queues_that_an_interruption_could_empty() {
+    let source = Shell::new();
+    let target = Shell::new();
+    let import = format!(
+        "import --from {} --to {}",
+        source.cluster.address(0),
+        target.cluster.address(0)
+    );
+    source.ok("tubes put plain a");
+    source.ok("tubes put converted a");
+    source.ok("tubes convert converted --yes");
+    source.ok("queues create drops --max-retries 0");
+    source.ok("queues create moves --dead-letter-queue converted");
+    source.ok("queues create buries --exhausted bury");
+    source.ok("queues create expires --max-retries unlimited --retention 1h");
+    source.ok("queues send drops 1");
+
+    let safe = source.ok(&format!("{import} --tube plain --tube converted --dry-run"));
+    assert!(!safe.err.contains("warning"), "{safe:?}");
+    // In the target's shell, `TRELLIS_API` names the target, whose settings must not be used.
+    let dry_run = target.ok(&format!("{import} --dry-run --json"));
+    let lost = dry_run.json()["lost"].to_string();
+    for warnings in [lost, dry_run.err, source.ok(&import).err] {
+        for expected in [
+            "drops: if the import is interrupted, messages at the retry limit are dropped",
+            "moves: if the import is interrupted, messages at the retry limit move to the dead",
+            "buries: if the import is interrupted, messages at the retry limit are buried",
+            "expires: if the import is interrupted, messages that stay behind are dropped",
+            "`trellis backup save`, and then `trellis export` or `trellis import --backup`",
+        ] {
+            assert!(warnings.contains(expected), "{expected}: {warnings}");
+        }
+        assert!(!warnings.contains("cannot read"), "{warnings}");
+    }
+}

@@ -8,7 +8,7 @@ use trellis_testkit::{
     process::{Server, temporary_dir},
     rounds,
 };
-use trellis_types::{JobId, Priority, Seconds};
+use trellis_types::{JobId, Priority, Seconds, limits::BODY_BYTES_MAX};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{beanstalkd, inventory::fill, node, run_command, run_import, trellis};
@@ -244,10 +244,19 @@ fn the_command_that_export_prints_lets_beanstalkd_load_the_largest_bodies() {
         let report: serde_json::Value = serde_json::from_slice(&report).expect("JSON");
         let command = report["command"].as_str().expect("a command");
         let (_, limit) = command.split_once(" -z ").expect("a limit");
-        let flags = ["-b", "-z", limit].map(str::to_owned);
-        beanstalkd_again
-            .restart(Some(&flags))
-            .expect("beanstalkd loads the binlog");
-        assert_same(&before, &job_stats(beanstalkd_again.address(), 4));
+        assert_eq!(limit, BODY_BYTES_MAX.to_string(), "no cluster accepts more");
+        let least = report["size_limit_min"].to_string();
+        for limit in [&least, limit] {
+            let flags = ["-b", "-z", limit].map(str::to_owned);
+            beanstalkd_again
+                .restart(Some(&flags))
+                .expect("beanstalkd loads the binlog");
+            assert_same(&before, &job_stats(beanstalkd_again.address(), 4));
+        }
+        let other_dir = path_arg(&dir.path().join("binlog"));
+        let text = trellis(&["export", &file, "--binlog", &other_dir]).output();
+        let text = String::from_utf8(text.expect("it runs").stdout).expect("text");
+        let advice = format!("a -z of at least {least}. Keep your current size limit");
+        assert!(text.contains(&advice), "{text}");
     }
 }
