@@ -20,7 +20,7 @@ const DURATION_SECONDS_MAX: u64 = 43_200;
 /// The longest retention of messages or history: ten years.
 const RETENTION_SECONDS_MAX: u64 = 315_360_000;
 /// The largest integer that all JSON parsers represent exactly.
-const JSON_INTEGER_MAX: u64 = (1 << 53) - 1;
+pub const JSON_INTEGER_MAX: u64 = (1 << 53) - 1;
 /// The range of the settings `rate.starts` and `rate.burst`.
 const RATE_DELIVERIES: Range = 1..=1_000_000;
 /// The range of the setting `rate.per_s`: up to a day.

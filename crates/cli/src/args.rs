@@ -25,7 +25,8 @@ pub struct AdminArgs {
     )]
     pub addr: String,
     #[command(flatten)]
-    pub(crate) credentials: Credentials,
+    #[expect(missing_docs, reason = "flattened arguments have no help text")]
+    pub credentials: Credentials,
 }
 
 /// The admin endpoint of a specific node.

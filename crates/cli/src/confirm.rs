@@ -22,7 +22,7 @@ pub struct ConfirmArgs {
 
 /// Whether to perform `action`: true with `--yes` or after confirmation on a terminal, and false
 /// with `--dry-run`. Fails if the user declines or there is no terminal.
-pub(crate) fn confirmed(action: &str, confirm: &ConfirmArgs) -> Result<bool, Failure> {
+pub fn confirmed(action: &str, confirm: &ConfirmArgs) -> Result<bool, Failure> {
     if confirm.dry_run {
         print(&format!("would {action}\n"));
         return Ok(false);

@@ -34,15 +34,17 @@ use crate::{
 };
 
 /// How long a server may be unreachable, or reject jobs, before the import fails.
-const OUTAGE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Copies jobs to the target and records the outcome for each.
 pub(crate) struct Copier {
     pub(crate) progress_file: ProgressFile,
     pub(crate) report: Report,
     pub(crate) progress: Progress,
+    /// What the user repeats after an interruption, such as `import`.
+    command: &'static str,
     started: Instant,
     interrupt_flag: Arc<AtomicBool>,
     /// When a server error first interrupted the import. It is cleared whenever a job is moved.
@@ -76,7 +78,15 @@ impl From<Failure> for CopyError {
 
 impl Copier {
     pub(crate) fn new(progress_file: ProgressFile) -> Result<Self, Failure> {
+        Self::for_command("import", progress_file)
+    }
+
+    pub(crate) fn for_command(
+        command: &'static str,
+        progress_file: ProgressFile,
+    ) -> Result<Self, Failure> {
         Ok(Self {
+            command,
             progress_file,
             report: Report::default(),
             progress: Progress::new(false),
@@ -232,7 +242,8 @@ impl Copier {
             thread::sleep(RETRY_DELAY);
             self.check_interrupted()?;
             if since.elapsed() > OUTAGE_MAX {
-                let last_error = format!("{last_error}; run the import again to continue");
+                let last_error =
+                    format!("{last_error}; run the {} again to continue", self.command);
                 return Err(Failure::new(Exit::Temporary, last_error));
             }
             match connect() {
@@ -244,7 +255,7 @@ impl Copier {
 
     pub(crate) fn check_interrupted(&self) -> Result<(), Failure> {
         if self.interrupt_flag.load(Ordering::SeqCst) {
-            let reason = "interrupted; run the import again to continue";
+            let reason = format!("interrupted; run the {} again to continue", self.command);
             return Err(Failure::new(Exit::Temporary, reason));
         }
         Ok(())

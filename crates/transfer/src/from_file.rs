@@ -7,18 +7,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    time::{SystemTime, UNIX_EPOCH},
 };
 
-use trellis_api::{attributes::SqsMetadata, import::IMPORTED_BYTES_MAX};
+use trellis_api::import::IMPORTED_BYTES_MAX;
 use trellis_cli::{
     confirm::accept_loss,
     exit::{Exit, Failure},
     output::notice,
-    utc,
 };
 use trellis_types::{
-    JobId, Seconds, TubeName,
+    JobId, TubeName,
     limits::{IMPORT_BYTES_IN_FLIGHT_MAX, IMPORT_JOBS_IN_FLIGHT_MAX},
 };
 use trellis_wire::binlog::{LoggedJob, State};
@@ -33,10 +31,16 @@ use crate::{
     progress_file::ProgressFile,
     report::job_count_text,
     resume,
-    sink::{api, queues::RestorePlan, server::Target, to_backup},
+    sink::{
+        api,
+        messages::{self, MessageBatch, sort_by_arrival},
+        queues::RestorePlan,
+        server::Target,
+        to_backup,
+    },
     source::{
         bodies::{BodyPosition, BodyReader},
-        file::{FileSource, count_by_state},
+        file::{FileSource, count_by_state, load_job},
         managed::ManagedMetadata,
         server::JobCounts,
     },
@@ -150,20 +154,7 @@ pub(crate) fn import(
     } = source;
     // Another run may have copied more jobs before the progress file was locked.
     all_jobs.retain(|job| !progress_file.is_copied(job.header.job));
-    // The target orders jobs by their new IDs, so messages must be imported in arrival order. The
-    // sort is stable, so plain tubes keep their order.
-    all_jobs.sort_by_key(|job| {
-        let id = job.header.job;
-        managed.queue(&job.tube).map(|queue| {
-            // Buried messages keep their order of burial, unless the queue has ordered keys.
-            let by_burial = job.header.state == State::Buried && !queue.policy.per_key.ordered;
-            (
-                job.tube.clone(),
-                by_burial,
-                (!by_burial).then(|| (managed.position(id), id)),
-            )
-        })
-    });
+    sort_by_arrival(&mut all_jobs, &managed);
     let mut copier = Copier::new(progress_file)?;
     copier.report.remaining = Some(count_by_state(all_jobs.iter()));
     copier.report.is_copy = true;
@@ -313,14 +304,9 @@ impl FileImport<'_> {
         if let Some(error) = interruption {
             self.target = self.copier.reconnect(error, || Target::connect(self.to))?;
         }
-        // Jobs that an earlier run sent without getting a reply are put again, so they may be
-        // duplicated.
-        for (source_id, tube) in self.copier.progress_file.unconfirmed().to_vec() {
-            self.copier
-                .progress_file
-                .record_duplicate(source_id, &tube, None)?;
-        }
-        self.copier.progress_file.clear_unconfirmed();
+        self.copier
+            .progress_file
+            .record_unconfirmed_as_duplicates()?;
         self.put_all(Vec::new())?;
         if let Some(restore) = self.restore {
             restore.create_queues(self.copier)?;
@@ -357,19 +343,13 @@ impl FileImport<'_> {
                 .map(|_| job.tube.clone())
         };
         let queue = jobs.first().and_then(queue_of);
+        let candidates = jobs.iter().take(IMPORT_JOBS_IN_FLIGHT_MAX);
+        let alike = candidates.take_while(|job| queue_of(job) == queue).count();
         let bytes_max = match queue {
             Some(_) => IMPORTED_BYTES_MAX,
             None => IMPORT_BYTES_IN_FLIGHT_MAX,
         };
-        let mut bytes = 0;
-        let batch = jobs
-            .iter()
-            .take(IMPORT_JOBS_IN_FLIGHT_MAX)
-            .take_while(|job| {
-                bytes += self.managed.stored_bytes(job);
-                bytes <= bytes_max && queue_of(job) == queue
-            });
-        let length = batch.count().max(1);
+        let length = messages::batch_length(&jobs[..alike], &self.managed, bytes_max);
         // End the batch at a tube's first buried job, to test whether the target allows burying.
         // Without the `consume` permission, the import can neither bury nor delete a job that it
         // has put, so at most one job is then left in the wrong state.
@@ -382,41 +362,15 @@ impl FileImport<'_> {
     }
 
     fn copy(&mut self, logged: &[LoggedJob<BodyPosition>]) -> Result<(), Failure> {
-        let batch = logged
-            .iter()
-            .map(|job| self.load_job(job))
-            .collect::<Result<Vec<_>, _>>()?;
-        let Some(restore) = self
-            .restore
-            .filter(|candidate| logged.iter().all(|job| candidate.uses_api(job)))
-        else {
-            return self.put_all(batch);
-        };
-        let mut messages = Vec::with_capacity(batch.len());
-        for (logged, job) in logged.iter().zip(&batch) {
-            let mut message = self.managed.to_imported_message(logged, job);
-            if self.managed.stored_bytes(logged) > job.body.len() {
-                message.sqs = Some(SqsMetadata::from_trailer(&self.bodies.trailer(logged)?));
-            }
-            messages.push(message);
+        if let Some(restore) = self.restore
+            && logged.iter().all(|job| restore.uses_api(job))
+        {
+            let batch = MessageBatch::read(logged, &mut self.bodies, &self.managed)?;
+            return batch.import(&restore.api, self.copier, &mut self.delays);
         }
-        let (sent_ms, mut keys) = (utc::now_ms(), BTreeSet::new());
-        for (logged, message) in logged.iter().zip(&mut messages) {
-            if logged.header.state == State::Delayed {
-                let queue = self.managed.queue(&logged.tube);
-                let is_ordered = queue.is_some_and(|candidate| candidate.policy.per_key.ordered);
-                let key = message.key.clone().filter(|_| is_ordered);
-                let key = key.map(|key| (logged.tube.clone(), key));
-                let due_ms = logged.header.deadline_ns / 1_000_000;
-                message.delay_ms = Some(self.delays.delay_ms(key.as_ref(), due_ms, sent_ms));
-                keys.extend(key);
-            }
-        }
-        self.copier
-            .import_messages(&restore.api, &batch, messages)?;
-        self.delays
-            .record(keys, utc::now_ms().saturating_sub(sent_ms));
-        Ok(())
+        let batch = logged.iter().map(|job| load_job(&mut self.bodies, job));
+        let batch = batch.collect::<Result<_, _>>()?;
+        self.put_all(batch)
     }
 
     fn put_all(&mut self, mut batch: Vec<Job>) -> Result<(), Failure> {
@@ -463,28 +417,6 @@ impl FileImport<'_> {
         }
         self.copier.progress_file.end_batch()?;
         Ok(())
-    }
-
-    fn load_job(&mut self, logged: &LoggedJob<BodyPosition>) -> Result<Job, Failure> {
-        let header = &logged.header;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let remaining_ns = match header.state {
-            State::Delayed => {
-                u128::from(header.deadline_ns).saturating_sub(now.unwrap_or_default().as_nanos())
-            }
-            _ => 0,
-        };
-        let seconds =
-            |ns: u128| Seconds(u32::try_from(ns.div_ceil(1_000_000_000)).unwrap_or(u32::MAX));
-        Ok(Job {
-            id: header.job,
-            tube: logged.tube.clone(),
-            priority: header.priority,
-            delay: seconds(remaining_ns),
-            ttr: seconds(header.ttr_ns.into()),
-            buried: header.state == State::Buried,
-            body: self.bodies.read(logged)?,
-        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Layer 7: `trellis import`, `trellis export` and `trellis backup`, which transfer jobs between
-//! servers, backup files and beanstalkd binlogs.
+//! servers, backup files and beanstalkd binlogs, and `trellis tubes relocate`, which moves them
+//! between shards.
 //!
 //! An import from a running server *moves* jobs: it deletes the original only after the target has
 //! acknowledged the copy, so a crash of any party loses no job. An import from files only copies
@@ -23,6 +24,7 @@ mod job;
 mod live;
 mod progress;
 mod progress_file;
+pub mod relocation;
 mod report;
 mod resume;
 mod rights;

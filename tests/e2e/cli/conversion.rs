@@ -33,7 +33,7 @@ fn a_worker_gets_the_settings_of_the_command_and_only_the_change_is_audited() {
     assert_eq!(log.matches("/mail/convert audit=true").count(), 1, "{log}");
 }
 
-/// Follows "Move a tenant" in the manual.
+/// Moves a tenant by hand, as scripts from before `tubes relocate` do.
 #[test]
 fn a_moved_tenant_keeps_its_settings_although_workers_convert_its_tubes() {
     let shell = Shell::with_server(&binary(), 2);

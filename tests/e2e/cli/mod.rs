@@ -17,6 +17,7 @@ mod laravel;
 mod on_call;
 mod project;
 mod proxy;
+mod relocation;
 mod shards;
 mod tls;
 mod toolchain;

@@ -176,14 +176,13 @@ fn misplaced_tube_error(table: &RoutingTable, tube: &MisplacedTube, group: Group
     }
     AdminError::permanent(if *is_queue {
         format!(
-            "{name} is a queue in shard {group}, and queues cannot be moved: when it is empty, delete it (`trellis \
-             queues delete {name}`), place it, and create it again; if workers convert it automatically, delete it \
-             while `trellis tubes place --wait 20s` is running"
+            "{name} is a queue in shard {group}, and only empty plain tubes can be placed: move it with \
+             `trellis tubes relocate`"
         )
     } else {
         format!(
-            "{name} has {jobs} job{} in shard {group}, and jobs cannot be moved: let workers finish them or delete \
-             them (`trellis tubes clear {name}`), then place the tube again",
+            "{name} has {jobs} job{} in shard {group}, and only empty tubes can be placed: let workers \
+             finish its jobs, or move them with `trellis tubes relocate`",
             if *jobs == 1 { "" } else { "s" }
         )
     })

@@ -1,11 +1,6 @@
 //! `trellis backup …`: saves, lists, copies, describes and verifies backups.
 
-use std::{
-    fs,
-    io::{ErrorKind, Read},
-    path::Path,
-    time::Instant,
-};
+use std::{fs, io::ErrorKind, path::Path, time::Instant};
 
 use serde_json::{Value, json};
 use trellis_api::admin::GroupsOverview;
@@ -14,18 +9,18 @@ use trellis_cli::{
     exit::{Exit, Failure},
     output::{job_count, notice, print, print_stderr, sorted_json},
 };
-use trellis_store::{BackupError, BackupReader};
+use trellis_store::BackupError;
 use trellis_types::GroupId;
 
 use super::{
     args::{BackupCommand, SaveArgs},
     coverage::SAVE_ALL,
     directory::{self, with_latest},
+    download::{copy_blocks, receive},
     files::{self, BackupTarget},
     reader::{backup_failure, open, read_trailer, verify_file},
     summary::{BackupSummary, SavedBackup},
 };
-use crate::progress::Progress;
 
 /// Runs the subcommands of `trellis backup`.
 pub fn run(command: BackupCommand) -> Result<(), Failure> {
@@ -165,23 +160,7 @@ fn download(
         group_parameter.unwrap_or_default()
     );
     let name = target.name();
-    let to_failure = |error| match error {
-        // The download was interrupted, so a retry may succeed.
-        BackupError::Truncated { .. } | BackupError::Aborted(_) | BackupError::Read(_) => {
-            let reason = format!("the backup is incomplete and was discarded: {error}; try again");
-            Failure::new(Exit::Temporary, reason)
-        }
-        error => backup_failure(&name, &error),
-    };
-    let stream = admin.stream(&format!("/v1/backup?{query}"))?;
-    let mut reader = BackupReader::open(stream).map_err(to_failure)?;
-    copy_blocks(&mut reader, &mut target, args.json, to_failure)?;
-    // An older node ignores the requested `group`, and sends a backup of its own shard.
-    if group.is_some() && group != reader.lineage().map(|lineage| lineage.group) {
-        let reason =
-            "the node sent another shard's backup; upgrade it, or back up each shard separately";
-        return Err(Failure::new(Exit::Failed, reason));
-    }
+    let reader = receive(admin, &query, group, &mut target, args.json)?;
     let file = target.finish()?;
     // This only updates a metric. The backup is already stored, so an error is ignored.
     let _ = admin.post(&format!("/v1/backup/kept?{query}"), &json!({}));
@@ -239,24 +218,6 @@ fn copy(source: &Path, destination: &Path, force: bool) -> Result<(), Failure> {
         None => print_stderr(&summary),
     }
     Ok(())
-}
-
-/// Writes a whole backup to `target`, and verifies the checksum of each block.
-fn copy_blocks(
-    reader: &mut BackupReader<impl Read>,
-    target: &mut BackupTarget,
-    is_quiet: bool,
-    to_failure: impl Fn(BackupError) -> Failure,
-) -> Result<(), Failure> {
-    let mut progress = Progress::new(is_quiet);
-    loop {
-        target.write(reader.raw())?;
-        if reader.trailer().is_some() {
-            return Ok(());
-        }
-        reader.next_block().map_err(&to_failure)?;
-        progress.update_backup("saving", reader);
-    }
 }
 
 /// Runs `trellis backup info`. It reads only the start and the trailer of a file, but all of

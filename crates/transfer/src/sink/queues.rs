@@ -17,13 +17,13 @@ use trellis_api::{
     settings::{ChangedSettings, Settings, setting_names, settings_json},
 };
 use trellis_cli::{
-    client::Client,
+    client::{Client, ClientError},
     exit::{Exit, Failure},
     output::{message_count, setting_text},
     preflight::{dead_letter_order, parse_change, preview, supports_failed_history},
     queues::backlog,
 };
-use trellis_push::{Annotations as QueueAnnotations, DeliveryKind};
+use trellis_push::{Annotations as QueueAnnotations, Consumer, DeliveryKind};
 use trellis_queue::managed::QueueConfig;
 use trellis_types::{JobId, TubeName};
 use trellis_wire::binlog::LoggedJob;
@@ -306,30 +306,13 @@ impl RestorePlan {
         let Some(saved) = QueueAnnotations::read(annotations).consumer else {
             return Ok(None);
         };
-        // Validate the consumer's kind by parsing it, because a backup from a newer release may
-        // have a kind that this release does not know.
-        let result = parse_change(&Map::new(), Some(&json!({ "kind": saved.kind }))).and_then(
-            |mut change| {
-                if let Some(consumer) = &mut change.consumer
-                    && saved.kind == DeliveryKind::Url
-                {
-                    let headers = saved.headers.iter();
-                    let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
-                    *consumer = NewConsumer {
-                        kind: consumer.kind,
-                        url: Some(saved.url),
-                        secret: saved.secrets.first().map(|secret| secret.text().to_owned()),
-                        outage_grace_s: saved.outage_grace_s,
-                        // Empty values are omitted, because these fields require feature level 3.
-                        headers: (!saved.headers.is_empty()).then(|| headers.collect()),
-                        id_prefix: Some(saved.id_prefix).filter(|prefix| !prefix.is_empty()),
-                        // The concurrency limit is restored with the queue's settings.
-                        concurrency: None,
-                    };
-                }
-                preview(&self.api, name.as_str(), &change, false).map(|_| change.consumer)
-            },
-        );
+        let result = saved_consumer(saved).and_then(|consumer| {
+            let change = ProposedChange {
+                consumer: Some(consumer),
+                ..ProposedChange::default()
+            };
+            preview(&self.api, name.as_str(), &change, false).map(|_| change.consumer)
+        });
         match result {
             Ok(consumer) => Ok(consumer),
             Err(error) if error.is_transient() => Err(error.failure),
@@ -391,6 +374,30 @@ impl RestorePlan {
             .map(drop)
             .map_err(|error| error.into_write_failure().context(&queue.name))
     }
+}
+
+/// Returns the request that sets a consumer of a backup again.
+pub(crate) fn saved_consumer(saved: Consumer) -> Result<NewConsumer, ClientError> {
+    // The kind is parsed, because a backup from a newer release may have one that this release does
+    // not know.
+    let parsed = parse_change(&Map::new(), Some(&json!({ "kind": saved.kind })))?;
+    let consumer = parsed.consumer.unwrap_or_default();
+    if saved.kind != DeliveryKind::Url {
+        return Ok(consumer);
+    }
+    let headers = saved.headers.iter();
+    let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    Ok(NewConsumer {
+        kind: consumer.kind,
+        url: Some(saved.url),
+        secret: saved.secrets.first().map(|secret| secret.text().to_owned()),
+        outage_grace_s: saved.outage_grace_s,
+        // Empty values are omitted, because these fields require feature level 3.
+        headers: (!saved.headers.is_empty()).then(|| headers.collect()),
+        id_prefix: Some(saved.id_prefix).filter(|prefix| !prefix.is_empty()),
+        // The concurrency limit is restored with the queue's settings.
+        concurrency: None,
+    })
 }
 
 /// Whether nobody has configured `existing` since it was converted.

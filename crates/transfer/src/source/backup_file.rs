@@ -1,12 +1,17 @@
 //! Reads the jobs of a backup file for an import or export.
 
-use std::{collections::BTreeMap, fs::File, io::BufReader, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io::BufReader,
+    path::Path,
+};
 
 use trellis_cli::{exit::Failure, output::notice};
-use trellis_queue::{JobState, Row};
+use trellis_queue::{JobState, RoutingTable, Row};
 use trellis_rpc::codec::decode_row;
 use trellis_store::{BackupError, BackupReader};
-use trellis_types::{Timestamp, TubeName};
+use trellis_types::{GroupId, Timestamp, TubeName};
 use trellis_wire::binlog::{LoggedJob, State};
 
 use super::{
@@ -23,6 +28,39 @@ use crate::{
 /// unless `salvage` is set, in which case damaged blocks are skipped and reported. Warns if
 /// other shards may have some of the requested jobs.
 pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<FileSource, Failure> {
+    let is_selected = |tube: &TubeName| tubes.is_empty() || tubes.contains(tube);
+    let (source, origin) = read_selected(path, is_selected, salvage)?;
+    let name = path.display().to_string();
+    if let Some(group) = origin.group
+        && let Some(warning) = transfer_warning(&name, group, origin.routing.as_deref(), tubes)
+    {
+        notice(&warning);
+    }
+    // Check that the requested tubes exist only if the backup is intact. In a damaged backup, a
+    // tube may seem to be missing because its block is unreadable.
+    if source.damages.is_empty() {
+        check_tubes(path, tubes, |name| source.managed.has_tube(name))?;
+    }
+    Ok(source)
+}
+
+/// Like [`read`], for a caller that checks the result itself. An empty set selects no job.
+pub(crate) fn read_tubes(path: &Path, tubes: &BTreeSet<TubeName>) -> Result<FileSource, Failure> {
+    let (source, _) = read_selected(path, |tube| tubes.contains(tube), false)?;
+    Ok(source)
+}
+
+/// The shard of which a backup was taken, and the routing table that it had.
+struct Origin {
+    group: Option<GroupId>,
+    routing: Option<Box<RoutingTable>>,
+}
+
+fn read_selected(
+    path: &Path,
+    is_selected: impl Fn(&TubeName) -> bool,
+    salvage: bool,
+) -> Result<(FileSource, Origin), Failure> {
     let name = path.display().to_string();
     let to_failure = |error: BackupError| backup_failure(&name, &error);
     let file = File::open(path).map_err(|error| to_failure(BackupError::Read(error)))?;
@@ -95,7 +133,7 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
                 damages.push(reason);
                 continue;
             };
-            if tubes.is_empty() || tubes.contains(&tube) {
+            if is_selected(&tube) {
                 managed.add_job(&job);
                 let order = match job.state {
                     JobState::Buried { sequence } => sequence,
@@ -121,21 +159,12 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
             }
         }
     }
-    if let Some(lineage) = reader.lineage()
-        && let Some(warning) = transfer_warning(&name, lineage.group, routing.as_deref(), tubes)
-    {
-        notice(&warning);
-    }
-    // Check that the requested tubes exist only if the backup is intact. In a damaged backup, a
-    // tube may seem to be missing because its block is unreadable.
-    if damages.is_empty() {
-        check_tubes(path, tubes, |name| managed.has_tube(name))?;
-    }
+    let group = reader.lineage().map(|lineage| lineage.group);
     jobs.iter_mut().for_each(|job| managed.fill_in_ttr(job));
     // Buried jobs go last, in order of burial. The sort is stable, so the others keep their order
     // in the file.
     jobs.sort_by_key(|job| (job.header.state == State::Buried, job.order));
-    Ok(FileSource {
+    let source = FileSource {
         jobs,
         damages,
         managed,
@@ -145,5 +174,6 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
             block_offsets,
             cached_block: (0, Vec::new()),
         })),
-    })
+    };
+    Ok((source, Origin { group, routing }))
 }

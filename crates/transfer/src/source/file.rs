@@ -1,13 +1,16 @@
 //! The jobs of a backup or a binlog directory. Their metadata is in memory, and their bodies are
 //! read on demand.
 
-use std::path::Path;
+use std::{
+    path::Path,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use trellis_cli::{
     exit::{Exit, Failure},
     output::notice,
 };
-use trellis_types::TubeName;
+use trellis_types::{Seconds, TubeName};
 use trellis_wire::binlog::{LoggedJob, State};
 
 use super::{
@@ -15,6 +18,7 @@ use super::{
     managed::ManagedMetadata,
     server::JobCounts,
 };
+use crate::job::Job;
 
 /// The jobs that were read from files. The files are not modified.
 pub(crate) struct FileSource {
@@ -69,4 +73,29 @@ pub(crate) fn count_by_state<'a>(
         }
     }
     counts
+}
+
+/// Reads a job's body, and computes what is left of its delay.
+pub(crate) fn load_job(
+    bodies: &mut BodyReader,
+    logged: &LoggedJob<BodyPosition>,
+) -> Result<Job, Failure> {
+    let header = &logged.header;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let remaining_ns = match header.state {
+        State::Delayed => {
+            u128::from(header.deadline_ns).saturating_sub(now.unwrap_or_default().as_nanos())
+        }
+        _ => 0,
+    };
+    let seconds = |ns: u128| Seconds(u32::try_from(ns.div_ceil(1_000_000_000)).unwrap_or(u32::MAX));
+    Ok(Job {
+        id: header.job,
+        tube: logged.tube.clone(),
+        priority: header.priority,
+        delay: seconds(remaining_ns),
+        ttr: seconds(header.ttr_ns.into()),
+        buried: header.state == State::Buried,
+        body: bodies.read(logged)?,
+    })
 }

@@ -10,7 +10,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use trellis_api::import::{DeadLetterOrigin, ImportedMessage};
 use trellis_cli::{output::message_count, utc};
 use trellis_queue::{
-    JobRow, Row, TubeId, TubeRow,
+    JobRow, JobState, Row, TubeId, TubeRow,
     managed::{
         Attributes, AttributesRow, DeadLetterInfo, MessageGroupId, MessageGroupRow, Policy,
         QueueConfig, QueueRow,
@@ -36,6 +36,8 @@ pub(crate) struct ManagedMetadata {
     without_ttr: BTreeSet<JobId>,
     /// The size of the metadata stored after the body, for each message that has such metadata.
     trailer_bytes: BTreeMap<JobId, u32>,
+    /// The number of selected jobs that were reserved. An import makes them ready.
+    in_flight: u64,
 }
 
 /// The part of a tube's row that an import copies.
@@ -126,6 +128,27 @@ impl ManagedMetadata {
         if job.ttr.0 == 0 {
             self.without_ttr.insert(job.id);
         }
+        if matches!(job.state, JobState::Reserved { .. }) {
+            self.in_flight += 1;
+        }
+    }
+
+    pub(crate) fn in_flight(&self) -> u64 {
+        self.in_flight
+    }
+
+    /// Replaces the settings against which the messages of a queue are converted.
+    pub(crate) fn set_policy(&mut self, name: &TubeName, policy: &Policy) {
+        if let Some((_, queue)) = self.queues.get_mut(name) {
+            queue.policy = policy.clone();
+        }
+    }
+
+    /// Whether a queue was paused when the backup was taken.
+    pub(crate) fn is_paused(&self, name: &TubeName) -> bool {
+        let tube = self.queues.get(name).and_then(|(id, _)| self.tubes.get(id));
+        tube.and_then(|tube| tube.paused_until)
+            .is_some_and(|until| until > self.clock.cluster)
     }
 
     /// Gives a message without a TTR the processing timeout of its queue, because a plain job needs

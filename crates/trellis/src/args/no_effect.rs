@@ -26,6 +26,9 @@ const READ_ONLY: &str = "status, top, health, completions, config check, config 
 const EXEMPT: &str = "serve, local, proxy, idle, restore, recover, rebuild, drain, scale, snapshot, upgrade finish, member add, \
     member unbind, group add, group replace, outgoing pause, outgoing resume";
 
+/// The fixture has one shard, so `tests/e2e/cli/relocation` tests the dry run of this command.
+const NEEDS_SHARDS: &str = "tubes relocate";
+
 /// Command lines that would change something without `--dry-run`.
 const CHANGES: &[&str] = &[
     "queues create fresh",
@@ -102,6 +105,7 @@ const REFUSALS: &[(&str, &str)] = &[
     ("tubes resume missing", "queue_not_found"),
     ("tubes convert a*b", "a*b"),
     ("tubes place work --group 7", "shard"),
+    ("tubes relocate work --group 7 --dir fresh --yes", "shard 7"),
     ("tubes unplace a*b", "a*b"),
     (
         "worker --queue work --queue missing --exec true",
@@ -366,10 +370,10 @@ fn no_variant_of_a_dry_run_changes_anything() {
     let fixture = Fixture::new();
     let before = fixture.state();
     for (name, command) in commands(&Cli::command(), "") {
-        if command
+        let has_dry_run = command
             .get_arguments()
-            .all(|arg| arg.get_long() != Some("dry-run"))
-        {
+            .any(|arg| arg.get_long() == Some("dry-run"));
+        if !has_dry_run || name == NEEDS_SHARDS {
             continue;
         }
         let mut untried: BTreeSet<_> = command.get_arguments().map(Arg::get_id).collect();

@@ -8,6 +8,7 @@ use trellis_cli::{
     queues::{FilterArgs, JobsCommand, PageArgs},
     units::seconds_within,
 };
+use trellis_transfer::relocation::RelocateArgs;
 
 /// Subcommands of `trellis tubes`.
 #[derive(Debug, Subcommand)]
@@ -31,7 +32,7 @@ pub(crate) enum TubesCommand {
     OneTube(JobsCommand),
     /// Assign tubes to a shard.
     ///
-    /// The tubes must have no jobs.
+    /// The tubes must have no jobs, and must not be queues. Otherwise use `relocate`.
     Place {
         /// Tube name, or a prefix followed by *.
         pattern: String,
@@ -50,6 +51,11 @@ pub(crate) enum TubesCommand {
         #[command(flatten)]
         admin: AdminArgs,
     },
+    /// Move queues and tubes to another shard, with their jobs and settings.
+    ///
+    /// Shows a plan and asks first. The queues stop during the move. After an interruption, run the
+    /// same command again.
+    Relocate(RelocateArgs),
     /// Remove a placement rule.
     ///
     /// Tubes that change their shard as a result must be empty.

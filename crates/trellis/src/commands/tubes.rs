@@ -24,6 +24,7 @@ pub(super) fn run(command: TubesCommand) -> Result<(), Failure> {
             force,
             admin,
         } => groups::place(&pattern, &group, wait, force, &admin),
+        TubesCommand::Relocate(args) => trellis_transfer::relocation::run(&args),
         TubesCommand::Unplace { pattern, admin } => groups::place(&pattern, &[], 0, false, &admin),
         TubesCommand::Jobs {
             tube,

@@ -1,0 +1,144 @@
+//! The backups that hold the jobs of a move, and the settings of its queues.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trellis_api::{
+    consumer::NewConsumer,
+    import::IMPORTED_MESSAGE_BYTES_MAX,
+    settings::{ChangedSettings, settings_json},
+};
+use trellis_cli::{
+    exit::{Exit, Failure},
+    preflight::parse_change,
+};
+use trellis_push::Annotations;
+use trellis_queue::managed::{Policy, QueueConfig};
+use trellis_types::{JobId, TubeName};
+
+use super::state::{CopyRecord, Directory};
+use crate::{
+    sink::queues::saved_consumer,
+    source::{backup_file, file::FileSource},
+};
+
+/// The part of a backup that belongs to the move.
+pub(super) struct Copy {
+    pub(super) queues: BTreeSet<TubeName>,
+    pub(super) content: FileSource,
+}
+
+/// What recreates a queue.
+pub(super) struct SavedQueue {
+    pub(super) policy: Policy,
+    pub(super) settings: ChangedSettings,
+    pub(super) consumer: Option<NewConsumer>,
+    /// Whether its webhook had been stopped. Setting the webhook again would restart it.
+    pub(super) is_stopped: bool,
+}
+
+impl SavedQueue {
+    fn parse(config: &QueueConfig) -> Result<Self, Failure> {
+        let consumer = Annotations::read(&config.annotations).consumer;
+        Ok(Self {
+            policy: config.policy.clone(),
+            settings: parse_change(&settings_json(&config.policy), None)?.settings,
+            is_stopped: consumer
+                .as_ref()
+                .is_some_and(|consumer| consumer.stopped.is_some()),
+            consumer: consumer.map(saved_consumer).transpose()?,
+        })
+    }
+}
+
+impl Copy {
+    /// Reads `file` back from the disk, which verifies every checksum.
+    pub(super) fn read(
+        directory: &Directory,
+        file: &str,
+        queues: BTreeSet<TubeName>,
+    ) -> Result<Self, Failure> {
+        let path = directory.path().join(file);
+        let content = backup_file::read_tubes(&path, &queues)?;
+        match content.damages.first() {
+            Some(damage) => Err(Failure::new(Exit::Damaged, damage)),
+            None => Ok(Self { queues, content }),
+        }
+    }
+
+    /// Whether all queues were closed and paused, with nothing in flight, when the backup was taken.
+    /// Otherwise a job in it may be running.
+    pub(super) fn is_at_rest(&self) -> bool {
+        let managed = &self.content.managed;
+        let is_stopped = |name| {
+            let is_closed = managed.queue(name).is_some_and(|queue| queue.policy.closed);
+            is_closed && managed.is_paused(name)
+        };
+        managed.in_flight() == 0 && self.queues.iter().all(is_stopped)
+    }
+
+    /// Fails if the new shard could not be given a job or a setting.
+    pub(super) fn check_importable(&self) -> Result<(), Failure> {
+        let managed = &self.content.managed;
+        for job in &self.content.jobs {
+            let bytes = managed.stored_bytes(job);
+            if bytes > IMPORTED_MESSAGE_BYTES_MAX {
+                let reason = format!(
+                    "job {} of {} has {bytes} bytes, but only jobs of up to {IMPORTED_MESSAGE_BYTES_MAX} bytes can \
+                     move: let a worker finish it, or delete it",
+                    job.header.job, job.tube
+                );
+                return Err(Failure::new(Exit::Failed, reason));
+            }
+        }
+        saved_queues([self]).map(drop)
+    }
+
+    pub(super) fn ids_by_queue(&self) -> BTreeMap<&TubeName, Vec<JobId>> {
+        let mut ids = BTreeMap::<_, Vec<_>>::new();
+        for job in &self.content.jobs {
+            ids.entry(&job.tube).or_default().push(job.header.job);
+        }
+        ids
+    }
+
+    pub(super) fn to_record(&self, file: String) -> CopyRecord {
+        CopyRecord {
+            file,
+            queues: self.queues.clone(),
+            jobs: self.content.jobs.len() as u64,
+        }
+    }
+}
+
+/// Reads and verifies the copies that the state lists.
+pub(super) fn load_recorded(directory: &Directory) -> Result<Vec<Copy>, Failure> {
+    let mut copies = Vec::new();
+    for record in &directory.state.copies {
+        let copy = Copy::read(directory, &record.file, record.queues.clone())?;
+        if !copy.is_at_rest() || copy.content.jobs.len() as u64 != record.jobs {
+            let reason = format!("{} is not the copy that this move has taken", record.file);
+            return Err(Failure::new(Exit::Damaged, reason));
+        }
+        copies.push(copy);
+    }
+    Ok(copies)
+}
+
+/// Returns each queue as its oldest copy has it. A later copy can have the same name with the
+/// defaults of a conversion, if the queue was deleted and the placement then failed.
+pub(super) fn saved_queues<'a>(
+    copies: impl IntoIterator<Item = &'a Copy>,
+) -> Result<BTreeMap<TubeName, SavedQueue>, Failure> {
+    let mut saved = BTreeMap::new();
+    for copy in copies {
+        for name in &copy.queues {
+            if let Some(config) = copy.content.managed.queue(name)
+                && !saved.contains_key(name)
+            {
+                let queue = SavedQueue::parse(config).map_err(|failure| failure.context(name))?;
+                saved.insert(name.clone(), queue);
+            }
+        }
+    }
+    Ok(saved)
+}

@@ -1,0 +1,398 @@
+//! The checks before a move changes anything, and the plan that the user confirms.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trellis_api::{
+    Operation as _,
+    admin::GroupsOverview,
+    assessment::WarningKind,
+    cluster::{Cluster, Group},
+    queues::{ProposedChange, Queue, QueueSummary},
+    routes::{ListSchedules, PreviewQueue, ShowCluster},
+    schedules::ScheduleQuery,
+};
+use trellis_cli::{
+    exit::{Exit, Failure},
+    output::align_columns,
+    queues::backlog,
+};
+use trellis_queue::Feature;
+use trellis_types::{GroupId, SCHEDULE_QUEUE_PREFIX, TubeName, limits, manual_link};
+
+use super::{
+    reassignment::{Owners, Reassignment, Route},
+    remote::{Remote, change_each, tube_name},
+    state::{Directory, Stage},
+};
+use crate::{
+    backup::probe_shard,
+    report::{job_count_text, with_commas},
+};
+
+/// A move that nothing is known to prevent.
+pub(super) struct Plan {
+    /// The cluster ID of each shard that takes part.
+    pub(super) clusters: BTreeMap<GroupId, String>,
+    reassignment: Reassignment,
+    queues: BTreeMap<TubeName, (Route, Queue)>,
+    /// The schedules that send to these queues.
+    schedules: Vec<String>,
+}
+
+pub(super) fn job_total(tube: &QueueSummary) -> u64 {
+    tube.ready + tube.delayed + tube.in_flight + tube.buried
+}
+
+fn refusal(reason: String) -> Failure {
+    Failure::new(Exit::Failed, reason)
+}
+
+impl Plan {
+    /// Returns `None` if the rule is already in effect.
+    pub(super) fn check(
+        remote: &Remote,
+        reassignment: &Reassignment,
+    ) -> Result<Option<Self>, Failure> {
+        let overview = remote.settled_overview()?;
+        check_rule(reassignment, &overview)?;
+        if reassignment.is_in_effect(&overview) {
+            return Ok(None);
+        }
+        let cluster = read_cluster(remote, &overview)?;
+        let owners = reassignment.owners(&overview);
+        let tubes = remote.list("")?;
+        let mut queues = BTreeMap::new();
+        for (name, _) in &tubes {
+            if let Some(route) = owners.route(name)
+                && let Some(queue) = remote.api.queue(name.as_str())?
+            {
+                queues.insert(name.clone(), (route, queue));
+            }
+        }
+        let sources: BTreeSet<_> = queues.values().map(|(route, _)| route.from).collect();
+        let plan = Self {
+            clusters: check_shards(&overview, |group| {
+                sources.contains(&group) || reassignment.groups.contains(&group)
+            })?,
+            reassignment: reassignment.clone(),
+            queues,
+            schedules: read_schedules(remote, &owners)?,
+        };
+        plan.check_queues(&owners)?;
+        for group in &cluster.groups {
+            check_not_stranded(group)?;
+            let stays = |name| owners.route(name).is_none() && owners.after(name) == group.group;
+            let staying = tubes
+                .iter()
+                .filter(|(name, tube)| tube.managed && stays(name));
+            plan.check_room(group, staying.count() as u64)?;
+        }
+        for source in sources {
+            probe_shard(&remote.admin, source)
+                .map_err(|failure| failure.context(format!("cannot back up shard {source}")))?;
+        }
+        // A preview needs the same permission as the changes to a queue.
+        change_each(plan.queues.keys(), |name| {
+            let request = PreviewQueue::request(name.clone(), ProposedChange::default());
+            remote.call(&request).map(drop)
+        })?;
+        Ok(Some(plan))
+    }
+
+    /// Refuses the queues that would not work in their new shard.
+    fn check_queues(&self, owners: &Owners) -> Result<(), Failure> {
+        const SAME_SHARD: &str = "a queue and its dead-letter queue must be in the same shard. Choose a pattern that \
+             matches both, or set another with `trellis queues set --dead-letter-queue`";
+        let mut moving_sources = BTreeMap::<_, u32>::new();
+        for (name, (route, queue)) in &self.queues {
+            if let Some(schedule) = name.as_str().strip_prefix(SCHEDULE_QUEUE_PREFIX) {
+                return Err(refusal(format!(
+                    "{name} belongs to the schedule {schedule}, which cannot move: remove the schedule first"
+                )));
+            }
+            let settings = queue.settings.as_ref();
+            let Some(dead) = settings.and_then(|settings| settings.dead_letter_queue.as_ref())
+            else {
+                continue;
+            };
+            let shard = owners.after(&tube_name(dead)?);
+            if shard != route.to {
+                return Err(refusal(format!(
+                    "{name} would move to shard {}, but its dead-letter queue {dead} would be in shard {shard}: {SAME_SHARD}",
+                    route.to
+                )));
+            }
+            *moving_sources.entry(dead.as_str()).or_default() += 1;
+        }
+        for (name, (_, queue)) in &self.queues {
+            let moving = moving_sources.get(name.as_str()).copied().unwrap_or(0);
+            if queue.dead_letter_sources.unwrap_or(0) > moving {
+                return Err(refusal(format!(
+                    "{name} is the dead-letter queue of a queue that would stay behind: {SAME_SHARD}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a shard that certainly lacks room. Keys, labels and new jobs need more than this.
+    fn check_room(&self, group: &Group, staying_queues: u64) -> Result<(), Failure> {
+        let arriving = self.queues.values();
+        let arriving = arriving.filter(|(route, _)| route.to == group.group);
+        let queues = staying_queues + arriving.clone().count() as u64;
+        let jobs: u64 = arriving.clone().map(|(_, queue)| backlog(queue)).sum();
+        let bytes: u64 = arriving.map(|(_, queue)| queue.bytes).sum();
+        let free_memory = group
+            .memory
+            .map(|memory| memory.allowed.saturating_sub(memory.used));
+        let disks = group
+            .members
+            .iter()
+            .filter_map(|member| member.disk.as_ref());
+        let free_disk = disks.map(|disk| disk.free).min();
+        for (unit, needed, available) in [
+            ("queues", queues, Some(limits::QUEUES_MAX)),
+            (
+                "bytes of memory",
+                jobs * limits::JOB_MEMORY_BYTES,
+                free_memory,
+            ),
+            ("bytes of disk space", bytes, free_disk),
+        ] {
+            if let Some(available) = available.filter(|available| *available < needed) {
+                return Err(refusal(format!(
+                    "shard {} would need room for {} {unit}, but has room for only {}",
+                    group.group,
+                    with_commas(needed),
+                    with_commas(available)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns what the user is asked to confirm.
+    pub(super) fn action(&self) -> String {
+        let jobs = self.queues.values().map(|(_, queue)| backlog(queue)).sum();
+        format!(
+            "move {}, and set {}",
+            job_count_text(jobs),
+            self.reassignment
+        )
+    }
+
+    pub(super) fn text(&self) -> String {
+        if self.queues.is_empty() {
+            return "No existing tube changes its shard.\n".to_owned();
+        }
+        let mut rows = vec![["queue", "from", "to", "jobs", "notes"].map(str::to_owned)];
+        for (name, (route, queue)) in &self.queues {
+            rows.push([
+                name.to_string(),
+                route.from.to_string(),
+                route.to.to_string(),
+                with_commas(backlog(queue)),
+                notes(queue).join("; "),
+            ]);
+        }
+        let mut text = align_columns(&rows);
+        text += "Workers get no jobs from these queues during the move, and producers are refused or delayed.\n\
+                 New jobs can overtake the old ones. Plain tubes that appear meanwhile are converted too.\n\
+                 These do not move: job IDs and ages, deduplication IDs, history, unresolved failed jobs, statistics and schedules.\n";
+        if !self.schedules.is_empty() {
+            text += &format!(
+                "These schedules stop working until you remove them and create them again: {}.\n",
+                self.schedules.join(", ")
+            );
+        }
+        let is_stopped = |queue: &Queue| is_closed(queue) && queue.pause_left_s > 0;
+        if self.queues.values().all(|(_, queue)| is_stopped(queue)) {
+            text += "All these queues are closed and paused. If an interrupted move has left them so, use its --dir instead.\n";
+        }
+        text
+    }
+}
+
+fn is_closed(queue: &Queue) -> bool {
+    queue
+        .settings
+        .as_ref()
+        .is_some_and(|settings| settings.closed)
+}
+
+fn notes(queue: &Queue) -> Vec<String> {
+    let mut notes = Vec::new();
+    if !queue.managed {
+        notes.push("plain tube, will be converted".to_owned());
+    }
+    if is_closed(queue) {
+        notes.push("stays closed".to_owned());
+    }
+    if queue.pause_left_s > 0 {
+        notes.push("stays paused".to_owned());
+    }
+    if queue.failed_jobs > 0 {
+        notes.push(format!(
+            "loses unresolved failed jobs: {}",
+            queue.failed_jobs
+        ));
+    }
+    if queue.sqs.is_some() {
+        notes.push("loses SQS tags, encryption attributes and RedriveAllowPolicy".to_owned());
+    }
+    if queue
+        .consumer
+        .as_ref()
+        .is_some_and(|consumer| !consumer.url.is_empty())
+    {
+        notes.push(
+            "its webhook needs push_allow in the new shard, and keeps only its newest secret"
+                .to_owned(),
+        );
+    }
+    notes
+}
+
+/// Refuses a rule that the cluster would refuse only after the jobs are deleted.
+fn check_rule(reassignment: &Reassignment, overview: &GroupsOverview) -> Result<(), Failure> {
+    let exists = |group: &&GroupId| overview.groups.iter().any(|listed| listed.group == **group);
+    if let Some(group) = reassignment.groups.iter().find(|group| !exists(group)) {
+        return Err(refusal(format!(
+            "shard {group} does not exist; see `trellis group list`"
+        )));
+    }
+    if overview.groups.len() < 2 {
+        return Err(refusal("the cluster has only one shard".to_owned()));
+    }
+    let is_new = reassignment.listed_rule(overview).is_none();
+    if is_new && overview.rules.len() >= limits::ROUTING_RULES_MAX {
+        return Err(refusal(format!(
+            "the limit of {} placement rules has been reached",
+            limits::ROUTING_RULES_MAX
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the cluster IDs of the shards that take part. Each must support every setting that
+/// another can have.
+fn check_shards(
+    overview: &GroupsOverview,
+    takes_part: impl Fn(GroupId) -> bool,
+) -> Result<BTreeMap<GroupId, String>, Failure> {
+    let mut clusters = BTreeMap::new();
+    for listed in overview
+        .groups
+        .iter()
+        .filter(|listed| takes_part(listed.group))
+    {
+        let group = listed.group;
+        match listed.feature_level {
+            Some(level) if Feature::RetainedFailedJobs.is_enabled_at(level) => {}
+            Some(level) => {
+                return Err(refusal(format!(
+                    "shard {group} is at feature level {level}: first finish its upgrade (`trellis upgrade finish`)"
+                )));
+            }
+            None => {
+                let reason = format!(
+                    "the feature level of shard {group} is unknown: it is unreachable, has just started, or needs an upgrade"
+                );
+                return Err(Failure::new(Exit::Temporary, reason));
+            }
+        }
+        clusters.insert(group, listed.cluster.clone());
+    }
+    Ok(clusters)
+}
+
+/// Reads the shards through the API, and checks that `overview` describes the same ones.
+fn read_cluster(remote: &Remote, overview: &GroupsOverview) -> Result<Cluster, Failure> {
+    let cluster = remote.call(&ShowCluster::request((), ()))?.parse()?;
+    let addresses: BTreeSet<_> = overview
+        .groups
+        .iter()
+        .flat_map(|listed| &listed.addresses)
+        .collect();
+    if !cluster
+        .members
+        .iter()
+        .any(|member| addresses.contains(&member.address))
+    {
+        let reason = "--api and --addr (TRELLIS_API and TRELLIS_ADDR) belong to different clusters";
+        return Err(Failure::new(Exit::Usage, reason));
+    }
+    Ok(cluster)
+}
+
+/// A stranded tube that matches the pattern would make the placement fail.
+fn check_not_stranded(group: &Group) -> Result<(), Failure> {
+    let mut warnings = group
+        .assessment
+        .iter()
+        .flat_map(|assessment| &assessment.warnings);
+    match warnings.find(|warning| warning.name == WarningKind::JobsStranded.name()) {
+        Some(warning) => Err(refusal(format!(
+            "shard {} has stranded jobs ({}): {}",
+            group.group, warning.cause, warning.next_step
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn read_schedules(remote: &Remote, owners: &Owners) -> Result<Vec<String>, Failure> {
+    let mut names = Vec::new();
+    let mut next = Some(String::new());
+    while let Some(cursor) = next {
+        let query = ScheduleQuery {
+            cursor,
+            limit: None,
+        };
+        let request = ListSchedules::request((), ()).with_query(query);
+        let page = remote.call(&request)?.parse()?;
+        if let Some(group) = page.silent_groups.first() {
+            let reason = format!("shard {group} does not respond");
+            return Err(Failure::new(Exit::Temporary, reason));
+        }
+        for schedule in page.schedules {
+            if owners.route(&tube_name(&schedule.queue)?).is_some() {
+                names.push(schedule.name);
+            }
+        }
+        next = page.next;
+    }
+    Ok(names)
+}
+
+/// Checks that an existing directory belongs to this command and this cluster.
+pub(super) fn check_resumable(
+    remote: &Remote,
+    reassignment: &Reassignment,
+    directory: &Directory,
+) -> Result<(), Failure> {
+    let state = &directory.state;
+    let path = directory.path().display();
+    let mismatch = |reason: String| Err(Failure::new(Exit::Usage, reason));
+    if state.reassignment != *reassignment {
+        return mismatch(format!(
+            "{path} belongs to the move that sets {}: give each move its own directory",
+            state.reassignment
+        ));
+    }
+    let overview = remote.overview()?;
+    if state.stage == Stage::Finished && !reassignment.is_in_effect(&overview) {
+        return mismatch(format!(
+            "{path} belongs to a move that has finished: give each move its own directory"
+        ));
+    }
+    for (group, cluster) in &state.clusters {
+        let mut listed = overview.groups.iter();
+        if !listed.any(|listed| listed.group == *group && listed.cluster == *cluster) {
+            return mismatch(format!(
+                "{path} belongs to another cluster, or shard {group} was replaced during the move; see {}",
+                manual_link("docs/operations/moving-a-tenant.md#if-a-shard-is-lost")
+            ));
+        }
+    }
+    read_cluster(remote, &overview).map(drop)
+}

@@ -1,0 +1,335 @@
+//! The first half of a move: empties the old shards, and reassigns the tubes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde_json::json;
+use trellis_api::{
+    Code, Operation as _, Precondition,
+    bulk::{Action, Verb},
+    conversion::default_policy,
+    fields::message_id,
+    queues::QueueSummary,
+    routes::{ActOnMessages, DeleteQueue, PutQueue},
+    settings::settings_json,
+};
+use trellis_cli::{
+    client::ClientError,
+    exit::{Exit, Failure},
+    output::notice,
+    preflight::parse_change,
+};
+use trellis_types::{GroupId, TubeName, limits::BULK_MESSAGES_MAX};
+
+use super::{
+    copies::Copy,
+    plan::job_total,
+    reassignment::{Owners, Reassignment},
+    remote::{Remote, change_each, temporary},
+    state::{Directory, Original, Stage},
+};
+use crate::{backup::save_shard, progress::Progress, report::job_count_text};
+
+/// How often one run copies late arrivals and tries the placement.
+const ROUNDS_MAX: u32 = 8;
+
+/// The longest wait that a placement accepts.
+const PLACEMENT_WAIT_S: u32 = 20;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time that a pending rule gets to reach the other shards. If a queue is deleted before its
+/// shard refuses puts, a put recreates the tube. That loses nothing, but can cost a round.
+const RULE_SPREAD_TIME: Duration = Duration::from_millis(300);
+
+type Tubes = BTreeMap<TubeName, QueueSummary>;
+
+pub(super) struct Source<'a> {
+    pub(super) remote: &'a Remote,
+    pub(super) reassignment: &'a Reassignment,
+    pub(super) directory: &'a mut Directory,
+    /// The recorded copies, oldest first.
+    pub(super) copies: &'a mut Vec<Copy>,
+}
+
+impl Source<'_> {
+    /// Returns once the new rule is in effect. The cluster commits it only if the old shards have
+    /// no job of these tubes left, so every job is then either finished or in a copy.
+    pub(super) fn empty_and_place(&mut self, wait_s: u64) -> Result<(), Failure> {
+        let mut obstacle = String::new();
+        for round in 0..ROUNDS_MAX {
+            if round > 0 {
+                notice(&format!("trying again, because {obstacle}"));
+            }
+            // If the rule is already in effect, no tube moves, and only the placement is repeated.
+            let owners = self.reassignment.owners(&self.remote.settled_overview()?);
+            match self.run_round(&owners, wait_s)? {
+                Ok(()) => return self.directory.advance(Stage::Creating),
+                Err(reason) => obstacle = reason,
+            }
+        }
+        let reason = format!("the tubes were not reassigned in {ROUNDS_MAX} attempts: {obstacle}");
+        Err(Failure::new(Exit::Temporary, reason))
+    }
+
+    /// The inner error is an obstacle that another round may overcome.
+    fn run_round(&mut self, owners: &Owners, wait_s: u64) -> Result<Result<(), String>, Failure> {
+        let tubes = self.stop_queues(owners, wait_s)?;
+        let blocking = self.blocking_tubes(&tubes);
+        let shards: BTreeSet<_> = blocking
+            .filter_map(|name| Some(owners.route(name)?.from))
+            .collect();
+        let mut taken = Vec::new();
+        for shard in shards {
+            let is_in_shard =
+                |name: &&TubeName| owners.route(name).is_some_and(|route| route.from == shard);
+            let queues = tubes.keys().filter(is_in_shard).cloned().collect();
+            let file = Directory::copy_name(self.copies.len() + taken.len() + 1, shard);
+            let copy = self.take_copy(shard, &file, queues)?;
+            if !copy.is_at_rest() {
+                return Ok(Err("a queue was in use while it was copied".to_owned()));
+            }
+            copy.check_importable()?;
+            taken.push((file, copy));
+        }
+        for (file, copy) in taken {
+            self.directory.state.copies.push(copy.to_record(file));
+            self.directory.save()?;
+            self.delete_copied_jobs(&copy)?;
+            self.copies.push(copy);
+        }
+        if let Some(name) = self.blocking_tubes(&self.moving_tubes(owners)?).next() {
+            return Ok(Err(format!("{name} has changed since the copy")));
+        }
+        self.place(owners)
+    }
+
+    fn moving_tubes(&self, owners: &Owners) -> Result<Tubes, Failure> {
+        let listed = self.remote.list(self.reassignment.prefix())?.into_iter();
+        Ok(listed
+            .filter(|(name, _)| owners.route(name).is_some())
+            .collect())
+    }
+
+    /// Returns the tubes that cannot be given up yet, because no copy has their jobs or settings.
+    fn blocking_tubes<'t>(&self, tubes: &'t Tubes) -> impl Iterator<Item = &'t TubeName> {
+        let is_copied = |name| self.copies.iter().any(|copy| copy.queues.contains(name));
+        tubes
+            .iter()
+            .filter(move |(name, tube)| job_total(tube) > 0 || (tube.managed && !is_copied(*name)))
+            .map(|(name, _)| name)
+    }
+
+    /// Pauses the queues, waits until nothing is in flight, and then closes them. They stay open
+    /// during the wait, because a running job often puts its successor.
+    fn stop_queues(&mut self, owners: &Owners, wait_s: u64) -> Result<Tubes, Failure> {
+        let started_at = Instant::now();
+        let mut progress = Progress::new(false);
+        let mut paused = BTreeSet::new();
+        let tubes = loop {
+            let mut tubes = self.moving_tubes(owners)?;
+            let mut running = tubes.clone();
+            running.retain(|name, tube| !paused.contains(name) || tube.pause_left_s == 0);
+            if !running.is_empty() {
+                self.pause(&running)?;
+                paused.extend(running.into_keys());
+                // Only a list from after the pause shows all jobs that will ever be in flight. A
+                // tube that has appeared meanwhile waits for the next pass or round.
+                tubes = self.moving_tubes(owners)?;
+                tubes.retain(|name, _| paused.contains(name));
+            }
+            let Some((busy, _)) = tubes.iter().find(|(_, tube)| tube.in_flight > 0) else {
+                break tubes;
+            };
+            let in_flight = job_count_text(tubes.values().map(|tube| tube.in_flight).sum());
+            if started_at.elapsed() >= Duration::from_secs(wait_s) {
+                let reason = format!(
+                    "after {wait_s} s (--wait), workers still hold {in_flight}, for example in {busy}"
+                );
+                return Err(Failure::new(Exit::Failed, reason));
+            }
+            progress
+                .update(|_| format!("waiting for {in_flight} in flight, for example in {busy}"));
+            thread::sleep(POLL_INTERVAL);
+        };
+        change_each(tubes.keys(), |name| self.remote.set_closed(name, true))?;
+        Ok(tubes)
+    }
+
+    /// Records the tubes' original state, converts the plain ones, and pauses all.
+    fn pause(&mut self, tubes: &Tubes) -> Result<(), Failure> {
+        notice(&format!("pausing {} of the tubes", tubes.len()));
+        let remote = self.remote;
+        let originals = &mut self.directory.state.originals;
+        for name in tubes.keys() {
+            if originals.contains_key(name) {
+                continue;
+            }
+            let queue = remote.retry(|| remote.api.queue(name.as_str()))?;
+            let settings = queue.as_ref().and_then(|queue| queue.settings.as_ref());
+            let pause_left_s = queue.as_ref().map_or(0, |queue| queue.pause_left_s);
+            let original = Original {
+                closed: settings.is_some_and(|settings| settings.closed),
+                pause_left_s: u32::try_from(pause_left_s).unwrap_or(u32::MAX),
+                sqs: queue.and_then(|queue| queue.sqs),
+            };
+            originals.insert(name.clone(), original);
+        }
+        self.directory.save()?;
+        change_each(tubes.keys(), |name| {
+            if !tubes[name].managed {
+                convert(remote, name)?;
+            }
+            remote.set_pause(name, u32::MAX)
+        })
+    }
+
+    fn take_copy(
+        &self,
+        shard: GroupId,
+        file: &str,
+        queues: BTreeSet<TubeName>,
+    ) -> Result<Copy, Failure> {
+        let path = self.directory.path().join(file);
+        notice(&format!("copying shard {shard} to {}", path.display()));
+        // The plan has shown that the backup is permitted, so only the disk can fail for good.
+        self.remote
+            .retry(|| match save_shard(&self.remote.admin, shard, &path) {
+                Err(failure) if failure.exit != Exit::Disk => Err(temporary(failure.message)),
+                result => Ok(result?),
+            })?;
+        Copy::read(self.directory, file, queues)
+    }
+
+    /// Deletes by ID, so that a job that the copy lacks cannot be affected. The queues remain, and
+    /// go on refusing puts however long this takes.
+    fn delete_copied_jobs(&mut self, copy: &Copy) -> Result<(), Failure> {
+        let total = copy.content.jobs.len();
+        notice(&format!(
+            "the copy is verified; deleting its {} from the old shard",
+            job_count_text(total as u64)
+        ));
+        let mut progress = Progress::new(false);
+        let mut done = 0;
+        for (queue, ids) in copy.ids_by_queue() {
+            for ids in ids.chunks(BULK_MESSAGES_MAX) {
+                let action = Action {
+                    action: Verb::Delete,
+                    selection: None,
+                    ids: Some(ids.iter().copied().map(message_id).collect()),
+                    all: false,
+                    to: None,
+                    in_flight: false,
+                };
+                let request = ActOnMessages::request(queue.clone(), action);
+                let deleted = self.remote.call(&request)?.parse()?.done;
+                // This also counts jobs that an attempt without a response has deleted.
+                let vanished = (ids.len() as u64).saturating_sub(deleted);
+                if vanished > 0 {
+                    self.directory.state.vanished_jobs += vanished;
+                    self.directory.save()?;
+                }
+                done += ids.len();
+                progress.update(|_| format!("deleted {done} of {total} jobs"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Requests the placement, and deletes the empty queues while it holds back puts and
+    /// conversions. The inner error is the cluster's reason for a refusal.
+    fn place(&self, owners: &Owners) -> Result<Result<(), String>, Failure> {
+        notice("reassigning the tubes");
+        let body = json!({
+            "pattern": self.reassignment.pattern,
+            "groups": self.reassignment.groups,
+            "wait_s": PLACEMENT_WAIT_S,
+        });
+        let admin = &self.remote.admin;
+        thread::scope(|scope| {
+            let placement = scope.spawn(|| admin.post("/v1/routing", &body)?.into_result());
+            let mut pending_since = None;
+            while !placement.is_finished() {
+                if self.is_rule_pending()? {
+                    let since = pending_since.get_or_insert_with(Instant::now);
+                    if since.elapsed() >= RULE_SPREAD_TIME {
+                        self.delete_empty_queues(owners)?;
+                    }
+                }
+                thread::sleep(POLL_INTERVAL);
+            }
+            let response = placement
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            Ok(response.map(drop).map_err(|failure| failure.message))
+        })
+    }
+
+    fn is_rule_pending(&self) -> Result<bool, Failure> {
+        let overview = self.remote.overview()?;
+        let rule = self.reassignment.listed_rule(&overview);
+        Ok(rule.is_some_and(|rule| rule.placing))
+    }
+
+    /// Deletes nothing while any tube would make the placement fail, because only a closed queue
+    /// keeps further jobs out of the old shard.
+    fn delete_empty_queues(&self, owners: &Owners) -> Result<(), Failure> {
+        let mut tubes = self.moving_tubes(owners)?;
+        if self.blocking_tubes(&tubes).next().is_some() {
+            return Ok(());
+        }
+        // The placement may just have ended. A queue that is not paused is then a worker's
+        // conversion in the new shard.
+        tubes.retain(|_, tube| tube.managed && tube.pause_left_s > 0);
+        change_each(tubes.keys(), |name| {
+            // Without a selection, the cluster refuses to delete a queue that has a job. A
+            // dead-letter queue is in use until its sources are deleted, and waits for the next call.
+            let is_tolerated =
+                |code| matches!(code, Code::NotEmpty | Code::InUse | Code::QueueNotFound);
+            match self.remote.call(&DeleteQueue::request(name.clone(), ())) {
+                Err(error) if error.code().is_some_and(is_tolerated) => Ok(()),
+                result => result.map(drop),
+            }
+        })
+    }
+}
+
+/// Gives a plain tube the settings of `trellis tubes convert`. Unlike a worker's conversion, this
+/// has no limit of its own.
+fn convert(remote: &Remote, name: &TubeName) -> Result<(), ClientError> {
+    let settings = parse_change(&settings_json(&default_policy()), None)?.settings;
+    let request = PutQueue::request(name.clone(), settings);
+    match remote.call_when_routed(&request.with_precondition(Precondition::Version(0))) {
+        // A worker or an attempt without a response has converted it.
+        Err(error) if error.has_code(Code::Conflict) => Ok(()),
+        result => result.map(drop),
+    }
+}
+
+/// Undoes a move that has deleted nothing, and clears its directory.
+pub(super) fn reopen(remote: &Remote, directory: Directory) -> Result<(), Failure> {
+    let originals = &directory.state.originals;
+    change_each(originals.keys(), |name| {
+        restore_original(remote, name, &originals[name])
+    })?;
+    directory.clear()
+}
+
+/// Gives a queue that was not recreated its earlier state.
+pub(super) fn restore_original(
+    remote: &Remote,
+    name: &TubeName,
+    original: &Original,
+) -> Result<(), ClientError> {
+    let restored = remote
+        .set_closed(name, original.closed)
+        .and_then(|()| remote.set_pause(name, original.pause_left_s));
+    match restored {
+        // The move has not converted this tube, and so has not paused it either.
+        Err(error) if error.has_code(Code::QueueNotFound) => Ok(()),
+        result => result,
+    }
+}
