@@ -1,11 +1,12 @@
 //! Runs the code blocks of the README, the guides and the recipes, and compares the output that
-//! they show.
+//! they show. `procedures` runs what other pages say about deleting, replacing or moving data.
 //!
 //! The examples use the default ports, so each test re-executes itself in a network namespace that
 //! has only loopback.
 
 mod guides;
 mod page;
+mod procedures;
 mod recipes;
 mod shell;
 mod tutorial;
@@ -26,6 +27,16 @@ const UNSHARE_FLAGS: [&str; 4] = ["--net", "--pid", "--fork", "--kill-child"];
 /// Runs `body` in new namespaces. `test` is the calling test's path below this module. `prepare`
 /// runs first, while the network is still available.
 fn in_namespace(test: &str, prepare: impl FnOnce(), body: impl FnOnce(&Shell)) {
+    in_namespace_with(&[], test, prepare, body);
+}
+
+/// Like [`in_namespace`], with further flags for `unshare`.
+fn in_namespace_with(
+    flags: &[&str],
+    test: &str,
+    prepare: impl FnOnce(),
+    body: impl FnOnce(&Shell),
+) {
     if let Some(directory) = env::var_os(DIRECTORY) {
         let shell = Shell::new(directory.into());
         body(&shell);
@@ -35,6 +46,7 @@ fn in_namespace(test: &str, prepare: impl FnOnce(), body: impl FnOnce(&Shell)) {
     let directory = temporary_dir().expect("a temporary directory");
     let status = Command::new("unshare")
         .args(UNSHARE_FLAGS)
+        .args(flags)
         .args(["sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
         .arg(env::current_exe().expect("the test binary"))
         .args(["--exact", &format!("compat::examples::{test}")])

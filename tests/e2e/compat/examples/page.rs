@@ -20,7 +20,13 @@ pub(super) struct Page {
 }
 
 impl Page {
+    /// Reads a page of which a test runs every block. `cargo xtask tidy` relies on that.
     pub(super) fn read(path: &'static str) -> Self {
+        Self::read_excerpts(path)
+    }
+
+    /// Reads a page of which the tests run only some blocks.
+    pub(super) fn read_excerpts(path: &'static str) -> Self {
         let text = fs::read_to_string(repository_path(path)).expect(path);
         let fenced = text.split("```").skip(1).step_by(2);
         let blocks = fenced

@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File},
+    mem,
     os::unix::{fs::symlink, process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -19,6 +20,9 @@ use trellis_testkit::{
 const PROFILE: &str = r#". "$TESTS/scripts/cache.sh"
 export PATH="$PWD:$PATH" CURL_HOME="$PWD" no_proxy=127.0.0.1
 . ./variables"#;
+
+/// `bash -e` ignores a failure before the last `&&` of a chain, and goes on to the next line.
+const CHECK_STATUS: &str = "(exit $?)";
 
 /// Saves only lowercase names and those that examples export, because some of Bash's own variables
 /// are read-only.
@@ -42,6 +46,10 @@ impl Shell {
         shell
     }
 
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
     pub(super) fn write(&self, name: &str, content: &str) {
         let path = self.directory.join(name);
         fs::create_dir_all(path.parent().expect(name)).expect(name);
@@ -61,7 +69,15 @@ impl Shell {
 
     /// Returns the script's standard output, or all of its output if a command fails.
     pub(super) fn try_run(&self, script: &str) -> Result<String, String> {
-        let mut command = self.command(&format!("{script}\n{SAVE_VARIABLES}"));
+        let checked = commands(script).into_iter().map(|command| {
+            if command.contains("&&") {
+                format!("{command}{CHECK_STATUS}\n")
+            } else {
+                command
+            }
+        });
+        let script: String = checked.collect();
+        let mut command = self.command(&format!("{script}{SAVE_VARIABLES}"));
         let output = command.output().expect("bash runs");
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         if output.status.success() {
@@ -106,6 +122,28 @@ impl Shell {
     }
 }
 
+/// Splits a script into the commands that a terminal would run one after the other. A chain or a
+/// compound command is one of them, even if it has several lines.
+pub(super) fn commands(script: &str) -> Vec<String> {
+    let mut commands = Vec::new();
+    let mut command = String::new();
+    let mut lines = script.lines().peekable();
+    while let Some(line) = lines.next() {
+        command += &format!("{line}\n");
+        if lines.peek().is_none() || (!line.ends_with('\\') && is_complete(&command)) {
+            commands.push(mem::take(&mut command));
+        }
+    }
+    commands
+}
+
+/// Asks Bash's parser, which only warns of an unfinished here-document.
+fn is_complete(command: &str) -> bool {
+    let output = Command::new("bash").args(["-n", "-c", command]).output();
+    let output = output.expect("bash runs");
+    output.status.success() && output.stderr.is_empty()
+}
+
 /// A background script. Dropping it kills its process group.
 pub(super) struct Process {
     child: Child,
@@ -133,4 +171,15 @@ impl Drop for Process {
         let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
         let _ = self.child.wait();
     }
+}
+
+#[test]
+fn a_failure_inside_a_chain_fails_the_script() {
+    let directory = trellis_testkit::process::temporary_dir().expect("a directory");
+    let shell = Shell::new(directory.path().to_owned());
+    for script in ["false && true", "false &&\n  true\ntrue"] {
+        assert_eq!(shell.try_run(script), Err(String::new()), "{script}");
+    }
+    let script = "cat <<END &&\na && b\nEND\n  echo c \\\n  d\nfalse && true || echo e";
+    assert_eq!(shell.run(script), "a && b\nc d\ne\n");
 }

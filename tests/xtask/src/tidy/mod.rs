@@ -13,6 +13,7 @@ mod frontends;
 mod imports;
 mod layers;
 mod names;
+mod procedures;
 mod proto;
 mod seeded;
 mod sizes;
@@ -27,7 +28,7 @@ pub(crate) use tree::{SourceFile, Tree};
 /// Checks all rules and prints the findings. Returns true if there are no errors.
 pub(crate) fn run(root: &Path) -> anyhow::Result<bool> {
     let tree = Tree::read(root)?;
-    let rules: [fn(&Tree) -> Vec<Finding>; 10] = [
+    let rules: [fn(&Tree) -> Vec<Finding>; 11] = [
         layers::check,
         cycles::check,
         frontends::check,
@@ -36,6 +37,7 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<bool> {
         sizes::check,
         doctests::check,
         documents::check,
+        procedures::check,
         citations::check,
         proto::check,
     ];

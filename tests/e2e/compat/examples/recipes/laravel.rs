@@ -97,7 +97,7 @@ pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
 /// Runs the production guide's token commands and listener, and the check of a faulty setup.
 fn notify_and_check(shell: &Shell) {
     let _servers = set_up(shell, &mut Page::read("docs/recipes/laravel.md"));
-    let mut page = Page::read("docs/guides/production.md");
+    let mut page = Page::read_excerpts("docs/guides/production.md");
     shell.run(&page.next("token create"));
     page.blocks.retain(|block| block.language == "php");
     write_boot_method(shell, &page.next("Queue::failing"));
