@@ -21,7 +21,7 @@ spec:
       args:
         - |
           leaders=
-          for i in $(seq 0 {{ sub (int .Values.replicas) 1 }}); do
+          for i in $(seq 0 {{ sub (include "trellis.podCount" . | int) 1 }}); do
             wget -qO- "http://{{ $name }}-$i.{{ $name }}-peers:11302/readyz" >/dev/null || { echo "{{ $name }}-$i is not ready"; exit 1; }
             leaders="$leaders $(wget -qO- "http://{{ $name }}-$i.{{ $name }}-peers:11302/metrics" | grep '^trellis_raft_is_leader ' | cut -d' ' -f2)"
           done
