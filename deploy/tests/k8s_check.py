@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Tests the chart on a real Kubernetes cluster. `make k8s-check` runs it.
 
-It needs kubectl, Helm 3.18 or later, openssl, and three machines that can pull the images. Use a test cluster: the tests
+It needs kubectl, Helm 3.18 or later, jq, openssl, and three machines that can pull the images. Use a test cluster: the tests
 cordon, taint and drain machines. They create namespaces, and delete them afterwards. Environment variables:
 
   IMAGE         the image to test, such as registry.example/trellis:0.7.0
@@ -30,7 +30,7 @@ from collections.abc import Callable
 from k8s import changes, disasters, failures, installations, previous, shards, sidecar, teams
 from k8s.clients import Load, report_loads, start_loads
 from k8s.commands import CheckError
-from k8s.release import Release, machines, namespace
+from k8s.release import Release, machines, namespace, volumes_can_grow
 
 Test = Callable[[Release], None]
 
@@ -49,6 +49,7 @@ UNDER_LOAD: dict[Test, float | None] = {
     failures.volume_lost: 15,
     failures.machine_emptied: 8,
     changes.scaled: 8,
+    changes.larger_volumes: 8,
     failures.power_cut: 45,  # clients of the dead machine wait for their own timeout of 30 s
     failures.majority_away: None,
     changes.tls_under_load: 8,
@@ -68,6 +69,7 @@ STANDALONE: list[Test] = [
     disasters.stuck_backup,
     disasters.recovery,
     shards.shared_claim,
+    shards.wrong_shard,
     shards.site_lost,
     previous.from_previous_release,
     previous.from_two_machines,
@@ -126,6 +128,8 @@ def selected_tests() -> list[Test]:
             print(f"{test.__name__}: SKIPPED, because {NEEDS[test]} is not set")
         elif test is installations.tainted_machine and len(machines()) < 4:
             print(f"{test.__name__}: SKIPPED, because it needs four machines")
+        elif test is changes.larger_volumes and not volumes_can_grow():
+            print(f"{test.__name__}: SKIPPED, because the default storage class does not allow expansion")
         else:
             tests.append(test)
     return tests

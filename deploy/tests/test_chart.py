@@ -9,7 +9,7 @@ from pathlib import Path
 
 import yaml
 
-from k8s.manual import team_values
+from k8s.manual import operations_page, team_values
 from rendering import CHART, DEPLOY, Json, RefusedError, render
 
 SECURED: Json = {"api": {"enabled": True}, "accessSecret": "access", "tls": {"secret": "tls", "clients": True}}
@@ -249,6 +249,12 @@ class Backups(unittest.TestCase):
             pod = server_pod({"recovery": {"pod": "trellis-1", "cluster": "ab", "force": force}})
             self.assertEqual("--force" in pod["spec"]["initContainers"][0]["args"], force)
 
+    def test_helm_test_expects_only_the_pods_that_run(self) -> None:
+        for restore, count in (("latest", 1), ("", 5)):
+            manifests = render({**with_backup(restore=restore), "replicas": 5})
+            self.assertEqual(manifests["StatefulSet/trellis"]["spec"]["replicas"], count)
+            self.assertIn(f"$(seq 0 {count - 1})", containers(manifests["Pod/trellis-test"])[0]["args"][0])
+
     def test_the_prefix_can_be_replaced(self) -> None:
         env = [{"name": "BACKUP_PREFIX", "value": "other"}]
         self.assertEqual(containers(backup_pod(render(with_backup(upload={"image": "up", "env": env}))))[1]["env"], env)
@@ -288,6 +294,14 @@ class Platform(unittest.TestCase):
     def test_helm_test_puts_no_job_into_a_shard(self) -> None:
         self.assertIn("put 0", str(render({})["Pod/trellis-test"]))
         self.assertNotIn("put 0", str(render({"groups": ["trellis-b"]})["Pod/trellis-test"]))
+
+    def test_the_manual_pauses_syncing_before_it_deletes_the_statefulset_or_recovers(self) -> None:
+        pages = [operations_page(name) for name in ("kubernetes.md", "kubernetes-recovery.md")]
+        blocks = [re.split(r"kubectl delete statefulset \w|recovery\.pod=\w", section) for page in pages for section in page.split("\n## ")]
+        introductions = [parts[0] for parts in blocks if len(parts) > 1]
+        self.assertEqual(len(introductions), 3)
+        for introduction in introductions:
+            self.assertRegex(introduction, r"\[[Pp]ause Argo CD or Flux\]")
 
     def test_common_values_reach_every_object_and_pod(self) -> None:
         manifests = render({**BACKUPS, "commonLabels": {"team": "a"}, "nodeSelector": {"pool": "b"}, "openshift": True})

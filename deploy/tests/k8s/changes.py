@@ -4,7 +4,9 @@ import time
 
 from .commands import expect, run, wait
 from .credentials import create_certificates
+from .manual import interrupt, procedure
 from .release import CHART, Release
+from .terminal import open_terminal
 
 
 def upgrade(release: Release) -> None:
@@ -36,18 +38,42 @@ def upgrade_with_one_away(release: Release) -> None:
 def scaled(release: Release) -> None:
     """Scales 3, 5, 3 twice. The second time, the new pods find removed nodes' volumes, and pods are removed before members."""
     before = release.pods()["trellis-0"]["metadata"]["uid"]
-    release.upgrade("replicas=5")
-    release.wait_healthy(5)
-    release.trellis("trellis-0", "scale", "--to=3")
-    release.upgrade("replicas=3")
-    wait("the removed pods to stop", lambda: (len(pods := release.pods()) == 3, list(pods)))
-    release.upgrade("replicas=5")
+    up = procedure("k8s-scale-up")
+    down = procedure("k8s-scale-down")
+    with open_terminal(release) as terminal:
+        terminal.run(up)
+        release.wait_healthy(5)
+        interrupted, _ = interrupt(down, before="helm upgrade")
+        for script in (interrupted, down, down):
+            terminal.run(script)
+        wait("the removed pods to stop", lambda: (len(pods := release.pods()) == 3, list(pods)))
+        terminal.run(up)
     release.wait_healthy(5)
     release.upgrade("replicas=3")
     wait("the removed pods to stop", lambda: (len(pods := release.pods()) == 3, list(pods)))
     release.trellis("trellis-0", "scale", "--to=3")
     release.wait_healthy()
     expect(release.pods()["trellis-0"]["metadata"]["uid"] == before, "scaling restarted trellis-0")
+
+
+def larger_volumes(release: Release) -> None:
+    """Refused while a node is away. Then interrupted, repeated, and run once more. No pod restarts."""
+    enlarge = procedure("k8s-larger-volumes")
+    with open_terminal(release) as terminal:
+        with release.kept_down("trellis-2"):
+            terminal.expect_refusal("trellis-2", enlarge)
+            release.kubectl("get", "statefulset/trellis")
+        release.wait_rollout()
+        pods = {name: pod["metadata"]["uid"] for name, pod in release.pods().items()}
+        volumes = release.volumes()
+        interrupted, _ = interrupt(enlarge, before="helm upgrade")
+        for script in (interrupted, enlarge, enlarge):
+            terminal.run(script)
+    release.wait_rollout()
+    expect({name: pod["metadata"]["uid"] for name, pod in release.pods().items()} == pods, "a pod was replaced")
+    for pod in pods:
+        volumes[f"data-{pod}"]["size"] = "50Gi"
+    expect(release.volumes() == volumes, f"the volumes are {release.volumes()} instead of {volumes}")
 
 
 def tls_under_load(release: Release) -> None:

@@ -1,16 +1,18 @@
 """The procedures of docs/operations/kubernetes-recovery.md, with mistakes on the way. Each test gets an empty namespace."""
 
-import contextlib
 import json
-from collections.abc import Iterator
+import shlex
 
 from .clients import Client
-from .commands import expect, run_binary, wait
+from .commands import expect, wait
 from .credentials import create_token
-from .object_storage import rclone_flags, start_server
-from .release import Release
+from .manual import fill_in, interrupt, procedure
+from .object_storage import RCLONE_EXAMPLE, rclone_flags, start_server
+from .release import DEPLOY, Release
+from .terminal import Terminal, open_terminal
 
 BACKUPS = "accessSecret=access,backup.tokenSecret=token,backup.schedule=@yearly"
+WRONG_NAME = "trellis-20000101T000000Z.trellis"
 
 
 def create_claim(release: Release) -> None:
@@ -19,12 +21,12 @@ def create_claim(release: Release) -> None:
     )
 
 
-def install_with_backups(release: Release) -> Client:
+def install_with_backups(release: Release, *values: str, count: int = 3) -> Client:
     create_token(release)
     create_claim(release)
-    release.install(BACKUPS, "backup.claim=backups")
+    release.install(BACKUPS, f"replicas={count},backup.claim=backups", *values)
     client = Client(release)
-    release.wait_healthy()
+    release.wait_healthy(count)
     client.put_jobs()
     return client
 
@@ -34,93 +36,119 @@ def back_up(release: Release, job: str) -> None:
     release.kubectl("wait", f"job/{job}", "--for=condition=complete", "--timeout=180s")
 
 
-@contextlib.contextmanager
-def backup_tools(release: Release) -> Iterator[str]:
-    release.kubectl("create", "job", "tools", "--from=cronjob/trellis-backup-tools")
-    release.kubectl("wait", "job/tools", "--for=jsonpath={.status.ready}=1", "--timeout=180s")
-    yield "job/tools"
-    release.kubectl("delete", "job/tools", "--cascade=foreground")
+def restore_script(name: str = "latest") -> str:
+    return fill_in(procedure("k8s-restore"), {"backup.restore=latest": f"backup.restore={name}"})
 
 
-def delete_nodes(release: Release) -> None:
-    release.kubectl("delete", f"statefulset/{release.name}")
-    release.kubectl("delete", "pvc", f"--selector=app.kubernetes.io/instance={release.name}", "--timeout=90s")
-
-
-def delete_volumes(release: Release, *pods: str) -> None:
-    release.kubectl("delete", "pvc", *(f"data-{pod}" for pod in pods), "--wait=false")
-    release.kubectl("delete", "pods", *pods, "--now")
-
-
-def restore_from(release: Release, name: str, count: int = 3) -> int:
-    """Returns the revision in which backup.restore was set."""
-    release.upgrade(f"backup.restore={name}")
-    revision = release.revision()
-    release.kubectl("wait", f"job/{release.name}-restore", "--for=condition=complete", "--timeout=300s")
-    release.upgrade("backup.restore=")
-    release.wait_rollout(count)
-    return revision
+def restore_local_file(terminal: Terminal, name: str) -> None:
+    """The manual's way to undo a restore or an uninstallation."""
+    terminal.run(fill_in(procedure("k8s-backup-tools"), {"jobs.trellis": name}))
+    terminal.run(restore_script(name))
 
 
 def restore(release: Release) -> None:
-    """Restores the latest of two backups, after a premature attempt and a wrong name. A rollback does no harm."""
+    """Restores the latest of two backups, with a wrong name, an interruption and a repetition. The replaced jobs can be restored."""
     client = install_with_backups(release)
+    # A claim from `extraObjects` or from a parent chart has this label too.
+    release.kubectl("label", "pvc/backups", "app.kubernetes.io/instance=trellis")
     back_up(release, "first")
     client.put_jobs()
     back_up(release, "second")
-    with backup_tools(release) as tools:
-        backups = json.loads(release.trellis(tools, "backup", "list", "/backups", "--verify", "--json"))["backups"]
-        expect(sorted(backup["jobs"] for backup in backups) == [50, 100], f"the backups are {backups}")
+    backed_up = dict(client.jobs)
+    client.put_jobs()
+    replaced = [client.jobs]
     release.expect_refused_upgrade("backup.restore=latest", "quorum")
-    delete_nodes(release)
-    release.expect_refused_upgrade("backup.restore=trellis-20000101T000000Z.trellis", "trellis-20000101T000000Z.trellis")
-    revision = restore_from(release, "latest")
-    client.expect_jobs()
-    manifest = release.helm("get", "manifest", "trellis", f"--revision={revision}")
-    expect("\nkind: PersistentVolumeClaim" not in manifest, "the release owned a claim, which pruning would delete")
-    release.expect_refused("scale --to 1", "rollback", "trellis", revision)
+    with open_terminal(release) as terminal:
+        terminal.expect_refusal(WRONG_NAME, restore_script(WRONG_NAME))
+        first_part, second_part = interrupt(restore_script(), before="helm upgrade")
+        terminal.run(second_part)
+        client.expect_jobs()
+
+        terminal.run(first_part)
+        revision = release.revision()
+        release.helm("test", "trellis")
+        client.jobs = dict(backed_up)
+        client.put_jobs()
+        replaced.append(client.jobs)
+
+        all_but_last, last = interrupt(restore_script(), before="outgoing resume")
+        terminal.run(all_but_last)
+        client.jobs = backed_up
+        client.expect_jobs()
+        terminal.run(last)
+        jobs = json.loads(release.trellis("trellis-0", "status", "--json"))["jobs"]
+        expect(jobs == len(backed_up), f"the backup has {len(backed_up)} jobs, and the cluster {jobs}")
+        manifest = release.helm("get", "manifest", "trellis", f"--revision={revision}")
+        expect("\nkind: PersistentVolumeClaim" not in manifest, "the release owned a claim, which pruning would delete")
+        release.wait_healthy()
+        release.expect_refused("scale --to 1", "rollback", "trellis", revision)
+
+        for name, client.jobs in zip(terminal.saved_files()[1:], replaced, strict=True):
+            restore_local_file(terminal, name)
+            client.expect_jobs()
     release.wait_healthy()
-    client.expect_jobs()
 
 
 def restore_from_outside(release: Release) -> None:
-    client = install_with_backups(release)
-    backup = run_binary(*release.kubectl_line("exec", "trellis-0", "--", "/trellis", "backup", "save", "-"))
-    with backup_tools(release) as tools:
-        upload = ("exec", "--stdin", tools, "--", "/trellis", "backup", "copy", "-", "/backups/outside.trellis")
-        run_binary(*release.kubectl_line(*upload), stdin=backup)
-        release.trellis(tools, "backup", "verify", "/backups/outside.trellis")
-    delete_nodes(release)
-    restore_from(release, "outside.trellis")
+    """One node gets tokens and backups, and is uninstalled: interrupted, in full, and again. A new release restores the saved file."""
+    release.install("replicas=1")
+    client = Client(release)
+    release.wait_healthy(1)
+    uninstall = procedure("k8s-uninstall")
+    with open_terminal(release) as terminal:
+        terminal.run(procedure("k8s-tokens") + procedure("k8s-schedule-backups"))
+        client.put_jobs()
+        terminal.expect_refusal("trellis-2", procedure("k8s-replace-volume"))
+        values = terminal.directory / "values.json"
+        values.write_text(release.helm("get", "values", "trellis", "--output=json"))
+
+        def install_again() -> None:
+            wait("all pods to stop", lambda: (not (pods := release.pods()), list(pods)))
+            release.install(flags=[f"--values={values}"])
+            release.wait_rollout(1)
+
+        interrupted, _ = interrupt(uninstall, before="kubectl delete pvc")
+        terminal.run(interrupted)
+        install_again()
+        client.expect_jobs()
+        client.put_jobs()
+        terminal.run(uninstall)
+        expect(not release.volumes(), "the uninstallation left a volume")
+        saved = terminal.saved_files()[-1]
+        terminal.expect_refusal("not found", uninstall)
+        install_again()
+        restore_local_file(terminal, saved)
     client.expect_jobs()
 
 
 def restore_from_bucket(release: Release) -> None:
     """An upload fails until its credentials are corrected. After the claim is lost too, a wrong name is refused."""
     storage = start_server(release)
-    release.create("Secret", "trellis-storage", stringData=storage | {"RCLONE_CONFIG_STORE_SECRET_ACCESS_KEY": "wrong"})
-    create_token(release)
-    create_claim(release)
-    release.install(BACKUPS, "replicas=1,backup.claim=backups,backup.directory=own", flags=rclone_flags())
-    client = Client(release)
-    release.wait_healthy(1)
-    client.put_jobs()
-    release.kubectl("create", "job", "first", "--from=cronjob/trellis-backup")
+    client = install_with_backups(release, "backup.directory=own", count=1)
+    replacements = {
+        "https://s3.example.com": storage["RCLONE_CONFIG_STORE_ENDPOINT"],
+        "=KEY": f"={storage['RCLONE_CONFIG_STORE_ACCESS_KEY_ID']}",
+        f"--values {RCLONE_EXAMPLE.relative_to(DEPLOY.parent)}": shlex.join(rclone_flags()),
+    }
+    start_upload, await_upload = interrupt(fill_in(procedure("k8s-object-storage"), replacements), before="kubectl wait")
 
     def upload_was_retried() -> tuple[bool, object]:
-        pods = json.loads(release.kubectl("get", "pods", "--selector=job-name=first", "--output=json"))["items"]
+        pods = json.loads(release.kubectl("get", "pods", "--selector=job-name=backup-upload", "--output=json"))["items"]
         states = [state for pod in pods for state in pod["status"].get("containerStatuses", [])]
         return any(state["restartCount"] for state in states), states
 
-    wait("the upload to fail", upload_was_retried)
-    release.kubectl("patch", "secret/trellis-storage", f"--patch={json.dumps({'stringData': storage})}")
-    release.kubectl("wait", "job/first", "--for=condition=complete", "--timeout=300s")
-    release.kubectl("delete", "job/first", "--cascade=foreground")
-    release.kubectl("delete", "pvc/backups", "--timeout=90s")
-    create_claim(release)
-    delete_nodes(release)
-    release.expect_refused_upgrade("backup.restore=trellis-20000101T000000Z.trellis", "trellis-20000101T000000Z.trellis")
-    restore_from(release, "latest", count=1)
+    with open_terminal(release) as terminal:
+        terminal.run(start_upload)
+        wait("the upload to fail", upload_was_retried)
+        key = "RCLONE_CONFIG_STORE_SECRET_ACCESS_KEY"
+        release.kubectl("patch", "secret/trellis-storage", f"--patch={json.dumps({'stringData': {key: storage[key]}})}")
+        terminal.run(await_upload)
+        release.kubectl("delete", "job/backup-upload", "--cascade=foreground")
+        release.kubectl("delete", "pvc/backups", "--timeout=90s")
+        create_claim(release)
+        terminal.expect_refusal(WRONG_NAME, restore_script(WRONG_NAME))
+        _, corrected = interrupt(restore_script(), before="backup.restore=latest")
+        terminal.run(corrected)
     client.expect_jobs()
 
 
@@ -143,28 +171,42 @@ def stuck_backup(release: Release) -> None:
     wait("a backup to succeed", lambda: status("lastSuccessfulTime"))
 
 
+def expect_no_recovery(terminal: Terminal) -> None:
+    """Neither part of the recovery may touch a cluster that has its quorum."""
+    terminal.expect_refusal("quorum", procedure("k8s-recover"))
+    terminal.expect_refusal("false", procedure("k8s-recover-others"))
+
+
 def recovery(release: Release) -> None:
-    """Two volumes are lost. The survivor is not the first pod. Neither a premature attempt nor a rollback does harm."""
+    """Two volumes are lost. No premature, interrupted or repeated step does harm, and neither does a rollback."""
     release.install()
     client = Client(release)
     release.wait_healthy()
     client.put_jobs()
-    client.expect_jobs()
-    cluster = json.loads(release.trellis("trellis-1", "status", "--json"))["cluster"]
-    values = f"recovery.pod=trellis-1,recovery.cluster={cluster}"
-    release.expect_refused_upgrade(values, "quorum")
-    delete_volumes(release, "trellis-0", "trellis-2")
-    wait("the quorum to be lost", lambda: (not (ready := release.ready()), ready))
-    release.upgrade(values)
-    revision = release.revision()
-    release.kubectl("delete", "pod", "trellis-1", "--timeout=90s")
-    release.wait_healthy(1)
-    delete_volumes(release, "trellis-0", "trellis-2")
-    release.wait_rollout()
-    client.expect_jobs()
-    client.put_jobs()
-    release.upgrade("recovery.pod=,recovery.cluster=")
-    release.wait_rollout()
+    others = procedure("k8s-recover-others")
+    with open_terminal(release) as terminal:
+        expect_no_recovery(terminal)
+        # Jobs that have not reached the survivor would be lost.
+        client.host = "trellis-1.trellis-peers"
+        client.expect_jobs()
+        client.host = "trellis"
+        release.kubectl("delete", "pvc", "data-trellis-0", "data-trellis-2", "--wait=false")
+        release.kubectl("delete", "pods", "trellis-0", "trellis-2", "--now")
+        wait("the quorum to be lost", lambda: (not (ready := release.ready()), ready))
+        terminal.run(procedure("k8s-recover"))
+        revision = release.revision()
+        client.put_jobs()
+        terminal.expect_refusal("quorum", procedure("k8s-recover"))
+
+        interrupted, _ = interrupt(others, before="kubectl delete pod")
+        terminal.run(interrupted)
+        all_but_last, last = interrupt(others, before="outgoing resume")
+        terminal.run(all_but_last)
+        client.expect_jobs()
+        terminal.run(last)
+        release.wait_rollout()
+        client.put_jobs()
+        expect_no_recovery(terminal)
     release.helm("rollback", "trellis", revision)
     release.wait_rollout()
     client.expect_jobs()

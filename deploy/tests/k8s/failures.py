@@ -8,7 +8,9 @@ import subprocess
 import time
 
 from .commands import expect, expect_refusal, wait
+from .manual import fill_in, interrupt, procedure
 from .release import SERVERS, Release
+from .terminal import open_terminal
 
 
 def follower_dies(release: Release) -> None:
@@ -33,10 +35,22 @@ def all_die(release: Release) -> None:
 
 
 def volume_lost(release: Release) -> None:
-    """The first pod is the one that could form a second cluster by mistake."""
-    release.kubectl("delete", "pvc", "data-trellis-0", "--wait=false")
-    release.kill("trellis-0")
+    """Refused while another node is away. Then interrupted, repeated, and run for the next pod without a pause."""
+    replace = procedure("k8s-replace-volume")
+    before = release.volumes()
+    with open_terminal(release) as terminal:
+        with release.kept_down("trellis-2"):
+            terminal.expect_refusal("trellis-2", replace)
+        release.wait_healthy()
+        interrupted, _ = interrupt(replace, before="kubectl delete pod")
+        # The first pod is the one that could form a second cluster by mistake.
+        first_pod = fill_in(replace, {"trellis-0": "trellis-1", "trellis-1": "trellis-0"})
+        for script in (interrupted, replace, replace, first_pod):
+            wait("every pod to exist", lambda: (len(pods := release.pods()) == 3, list(pods)))
+            terminal.run(script)
     release.wait_healthy()
+    kept = [name for name, volume in release.volumes().items() if volume == before[name]]
+    expect(kept == ["data-trellis-2"], f"the unchanged volumes are {kept}")
 
 
 def machine_emptied(release: Release) -> None:

@@ -6,12 +6,44 @@ from .commands import expect
 from .release import DEPLOY
 
 
+def operations_page(name: str) -> str:
+    return (DEPLOY.parent / "docs/operations" / name).read_text()
+
+
 def code_block(page: str, marker: str) -> str:
     """Returns the first code block that contains the marker, from a page in docs/operations."""
-    text = (DEPLOY.parent / "docs/operations" / page).read_text()
+    text = operations_page(page)
     blocks: list[str] = [block for block in re.findall(r"^```\w+\n(.*?)^```", text, re.M | re.S) if marker in block]
     expect(blocks, f"{page} has no code block with {marker}")
     return blocks[0]
+
+
+def procedure(name: str) -> str:
+    """Returns the code block that a Kubernetes page marks with this name."""
+    text = "".join(map(operations_page, ("kubernetes.md", "kubernetes-recovery.md", "kubernetes-security.md")))
+    blocks: list[str] = re.findall(rf"^<!-- procedure: {name} -->\n```sh\n(.*?)^```", text, re.M | re.S)
+    expect(len(blocks) == 1, f"the manual has {len(blocks)} procedures named {name}")
+    return blocks[0]
+
+
+def fill_in(script: str, replacements: dict[str, str]) -> str:
+    """Replaces the parts of an example that a reader would replace."""
+    for text in replacements:
+        expect(text in script, f"{text!r} is not in {script}")
+    return re.sub("|".join(map(re.escape, replacements)), lambda found: replacements[found[0]], script)
+
+
+def for_release(script: str, name: str) -> str:
+    """Addresses another release, its pods and its volumes."""
+    return re.sub(r"(helm \w+ |statefulset[ /]|cronjob/|instance=)trellis\b|trellis(?=-\d)", lambda found: (found[1] or "") + name, script)
+
+
+def interrupt(script: str, before: str) -> tuple[str, str]:
+    """Splits a script before the last line that contains the text. Both parts can run."""
+    expect(before in script, f"{before!r} is not in {script}")
+    start = script.rfind("\n", 0, script.rindex(before)) + 1
+    # The first part may end with `&&`.
+    return script[:start] + "true\n", script[start:]
 
 
 def team_values() -> str:
@@ -24,4 +56,4 @@ def team_entries() -> str:
 
 def token_functions() -> str:
     """Returns the definitions of the shell functions, without the commands after them."""
-    return "".join(re.findall(r"^\w+\(\) \{\n.*?^\}\n", code_block("kubernetes-security.md", "new_token()"), re.M | re.S))
+    return "".join(re.findall(r"^\w+\(\) \{\n.*?^\}\n", procedure("k8s-tokens"), re.M | re.S))

@@ -86,6 +86,15 @@ class Release:
         listed = self.kubectl("get", "pods", f"{SERVERS},app.kubernetes.io/instance={self.name}", "--output=json")
         return {pod["metadata"]["name"]: pod for pod in json.loads(listed)["items"]}
 
+    def volumes(self) -> dict[str, Json]:
+        """The UID and size of each node's claim, unless it is being deleted."""
+        listed = self.kubectl("get", "pvc", f"{SERVERS},app.kubernetes.io/instance={self.name}", "--output=json")
+        return {
+            claim["metadata"]["name"]: {"uid": claim["metadata"]["uid"], "size": claim["spec"]["resources"]["requests"]["storage"]}
+            for claim in json.loads(listed)["items"]
+            if "deletionTimestamp" not in claim["metadata"]
+        }
+
     def ready(self) -> list[str]:
         return sorted(name for name, pod in self.pods().items() if is_ready(pod))
 
@@ -163,6 +172,13 @@ def machines() -> list[str]:
     """The host names of the machines that accept ordinary pods."""
     nodes = json.loads(run("kubectl", "get", "nodes", "--output=json"))["items"]
     return [node["metadata"]["labels"]["kubernetes.io/hostname"] for node in nodes if not node["spec"].get("taints")]
+
+
+def volumes_can_grow() -> bool:
+    """Whether the default storage class allows expansion."""
+    classes = json.loads(run("kubectl", "get", "storageclasses", "--output=json"))["items"]
+    default = "storageclass.kubernetes.io/is-default-class"
+    return any(found.get("allowVolumeExpansion") for found in classes if found["metadata"].get("annotations", {}).get(default) == "true")
 
 
 def only_on(hosts: list[str]) -> str:

@@ -5,16 +5,16 @@ import json
 from .clients import Client, report_loads, start_loads
 from .commands import expect, run
 from .credentials import create_token
-from .disasters import BACKUPS, back_up, create_claim, delete_nodes, restore_from
+from .disasters import BACKUPS, back_up, create_claim, expect_no_recovery, restore_local_file, restore_script
+from .manual import interrupt, procedure
 from .object_storage import rclone_flags, start_server
 from .release import Release, create_namespace, namespace
+from .terminal import Terminal, open_terminal
 
 
-def install_shards(first: Release, second: Release, storage: dict[str, str], *values: str) -> None:
-    create_token(first)
-    first.create("Secret", "trellis-storage", stringData=storage)
-    for shard, other in ((first, second), (second, first)):
-        shard.install(BACKUPS, f"api.enabled=true,config.api_auth=none,groups={{{other.name}}}", *values, flags=rclone_flags())
+def create_secrets(site: Release, storage: dict[str, str]) -> None:
+    create_token(site)
+    site.create("Secret", "trellis-storage", stringData=storage)
 
 
 def site_lost(first: Release) -> None:
@@ -22,7 +22,9 @@ def site_lost(first: Release) -> None:
     second = Release(first.namespace, "trellis-b")
     with namespace(f"{first.namespace}-storage") as other_site:
         storage = start_server(other_site)
-        install_shards(first, second, storage)
+        create_secrets(first, storage)
+        for shard, other in ((first, second), (second, first)):
+            shard.install(BACKUPS, f"api.enabled=true,config.api_auth=none,groups={{{other.name}}}", flags=rclone_flags())
         for shard in (first, second):
             shard.wait_healthy()
         second.helm("test", second.name)
@@ -38,18 +40,14 @@ def site_lost(first: Release) -> None:
                 back_up(shard, f"{shard.name}-{run_number}")
         report_loads(loads, pause_max=8)
 
-        run("kubectl", "delete", "namespace", first.namespace, "--timeout=600s")
-        create_namespace(first.namespace)
-        install_shards(first, second, storage, "backup.restore=latest")
-        for shard in (first, second):
-            shard.kubectl("wait", f"job/{shard.name}-restore", "--for=condition=complete", "--timeout=600s")
-            shard.upgrade("backup.restore=")
-        for shard in (first, second):
-            shard.wait_rollout()
-        first.trellis("trellis-0", "group", "replace", "1", "trellis-b-0.trellis-b-peers:11301")
-        second.trellis("trellis-b-0", "group", "replace", "0", "trellis-0.trellis-peers:11301")
-        for shard in (first, second):
-            shard.trellis(f"{shard.name}-0", "outgoing", "resume")
+        with open_terminal(first) as terminal:
+            for shard in (first, second):
+                (terminal.directory / f"{shard.name}.yaml").write_text(shard.helm("get", "values", shard.name, "--output=yaml"))
+            run("kubectl", "delete", "namespace", first.namespace, "--timeout=600s")
+            create_namespace(first.namespace)
+            create_secrets(first, storage)
+            for _ in range(2):
+                terminal.run(procedure("k8s-restore-shards"))
 
         restored = Client(first)
         restored.jobs = client.jobs
@@ -72,14 +70,53 @@ def shared_claim(first: Release) -> None:
         release.wait_healthy(1)
     client.put_jobs()
     back_up(first, "shared")
-    delete_nodes(first)
-    first.expect_refused_upgrade("backup.restore=latest", "backups of release trellis-b")
-
-    second.upgrade("backup.directory=trellis-b")
-    back_up(second, "newer")
-    restore_from(first, "latest", count=1)
-    client.expect_jobs()
-    delete_nodes(second)
-    restore_from(second, "latest", count=1)
+    with open_terminal(first) as terminal:
+        terminal.expect_refusal("backups of release trellis-b", restore_script())
+        second.upgrade("backup.directory=trellis-b")
+        back_up(second, "newer")
+        _, rest = interrupt(restore_script(), before="backup.restore=latest")
+        terminal.run(rest)
+        client.expect_jobs()
+        Terminal(second, terminal.directory).run(restore_script())
     jobs = json.loads(second.trellis("trellis-b-0", "status", "--json"))["jobs"]
     expect(jobs == 0, f"trellis-b had no jobs, but restored {jobs}")
+
+
+def wrong_shard(first: Release) -> None:
+    """Each procedure that deletes volumes is run against a healthy shard by mistake. Its jobs stay, or can be restored."""
+    second = Release(first.namespace, "trellis-b")
+    create_token(first)
+    create_claim(first)
+    first.install("replicas=1,groups={trellis-b}")
+    values = (BACKUPS, "backup.claim=backups,backup.directory=.,groups={trellis}")
+    second.install(*values)
+    client = Client(first)
+    first.wait_healthy(1)
+    second.wait_healthy()
+    first.trellis("trellis-0", "group", "add", "trellis-b-0.trellis-b-peers:11301")
+    first.trellis("trellis-0", "tubes", "place", "tenant-b*", "--group=1")
+    back_up(second, "old")
+    for tube in ("default", "tenant-b"):
+        client.put_jobs(tube)
+    reconnect = next(line for line in procedure("k8s-restore-shards").splitlines() if "group replace 1" in line)
+
+    with open_terminal(second) as terminal:
+
+        def undo() -> None:
+            restore_local_file(terminal, terminal.saved_files()[-1])
+            Terminal(first, terminal.directory).run(reconnect)
+            client.expect_jobs()
+
+        expect_no_recovery(terminal)
+        terminal.run(procedure("k8s-replace-volume"))
+        second.wait_healthy()
+        client.expect_jobs()
+
+        terminal.run(restore_script())
+        undo()
+
+        client.put_jobs("tenant-b")
+        terminal.run(procedure("k8s-uninstall"))
+        second.install(*values)
+        second.wait_healthy()
+        undo()

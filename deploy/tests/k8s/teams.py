@@ -1,16 +1,14 @@
 """Two teams share a cluster that is set up with the examples of docs/operations/sharing-a-cluster.md."""
 
 import json
-import shlex
-import tempfile
-from pathlib import Path
 
 from . import failures, manual
 from .clients import Client, Load, report_loads
-from .commands import expect, expect_refusal, run, wait
+from .commands import expect, run, wait
 from .credentials import Authority, create_certificates
 from .release import CHART, Release
 from .sidecar import PAUSE_MAX, example_sidecar, expect_undisturbed
+from .terminal import open_terminal
 
 CA_SECRET = "trellis-client-ca"
 PEER_PORT = 11301
@@ -20,25 +18,20 @@ UNTRUSTED = "TLSV1_ALERT_UNKNOWN_CA"
 
 def create_access_secret(release: Release) -> str:
     """Adds a token to the guide's entries with the manual's new_token, and returns it. An invalid file must change nothing."""
-    with tempfile.TemporaryDirectory() as directory:
-        script = f"""
-            cd {shlex.quote(directory)} || exit
-            kubectl() {{ command kubectl --namespace={release.namespace} "$@"; }}
-            {manual.token_functions()}
-            new_token ops admin
-        """
-        file = Path(directory, "access.toml")
-        token = Path(directory, "ops.token")
+    with open_terminal(release) as terminal:
+        script = f"{manual.token_functions()}new_token ops admin"
+        file = terminal.directory / "access.toml"
+        token = terminal.directory / "ops.token"
         # Some editors write no newline after the last line.
         file.write_text(manual.team_entries().rstrip())
-        run("sh", "-c", script)
+        terminal.run(script)
 
         def state() -> tuple[str, str, str]:
             return file.read_text(), token.read_text(), release.kubectl("get", "secret/trellis-access", "--output=jsonpath={.data}")
 
         file.write_text(manual.team_entries().replace("rights", "rihgts"))
         before = state()
-        expect_refusal("rihgts", "sh", "-c", script)
+        terminal.expect_refusal("rihgts", script)
         expect(state() == before, "new_token changed a file or the Secret, although the access file was invalid")
         return token.read_text().strip()
 
