@@ -10,6 +10,7 @@ mod damage;
 mod jobs;
 mod machine;
 mod members;
+mod moving;
 mod procedure;
 mod relay;
 mod retries;

@@ -19,6 +19,7 @@ const PATTERNS: &[&str] = &[
     "queues retry",
     "tubes clear",
     "tubes move",
+    "tubes relocate",
     "tubes place --force",
     "member remove",
     "member unbind",

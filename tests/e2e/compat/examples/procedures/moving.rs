@@ -1,0 +1,104 @@
+//! Moving a tenant: `moving-a-tenant.md`.
+
+use std::fs;
+
+use super::{
+    jobs::Jobs,
+    machine::{Machine, two_shards},
+    procedure::Procedure,
+    with_machines,
+};
+use crate::compat::examples::assert_contains;
+
+/// The steps that the manual of release 0.6.0 gave, which users may have in a script.
+const SCRIPT_OF_0_6_0: &str = r#"
+trellis tubes convert 'tenant-a*' --yes
+trellis queues list --prefix tenant-a --json | jq -r '.queues[] | select(.managed).name' >queues.txt &&
+  xargs -n 1 trellis queues set --closed <queues.txt &&
+  xargs -n 1 trellis queues pause <queues.txt &&
+  trellis backup save move.trellis
+
+trellis tubes place 'tenant-a*' --group 1 --wait 20s &
+sleep 2
+trellis group list | grep -q 'being placed' && xargs -n 1 trellis queues delete --yes <queues.txt
+wait $!
+
+sed 's/^/--tube=/' queues.txt | xargs -r trellis import --backup move.trellis --to 127.0.0.1:11300 --progress move.txt &&
+  xargs -n 1 trellis queues set --closed=false <queues.txt &&
+  xargs -n 1 trellis queues resume <queues.txt
+"#;
+
+fn put_jobs(machine: &Machine) -> Jobs {
+    let mut jobs = Jobs::default();
+    jobs.put_each_state(machine, "tenant-a.mail");
+    jobs.put_each_state(machine, "tenant-a.bills");
+    jobs
+}
+
+fn assert_moved(machine: &Machine, jobs: &Jobs) {
+    assert_contains(&machine.run("trellis group list"), "tenant-a*  →  1\n");
+    jobs.take_once(machine);
+}
+
+#[test]
+fn a_tenant_moves_through_another_shard_after_interruptions() {
+    let test = "moving::a_tenant_moves_through_another_shard_after_interruptions";
+    with_machines(test, || {
+        let [first, second] = two_shards();
+        let jobs = put_jobs(&first);
+        let relocate = Procedure::read("relocate");
+        let abort = Procedure::read("relocate-abort");
+        let plan = second.repeat(Procedure::read("relocate-dry-run").script());
+        assert_contains(&plan, "would move 6 jobs");
+        jobs.assert_kept(&first);
+
+        // The command is killed as soon as it announces the step.
+        let interrupt = |step: &str| {
+            second.run(&format!(
+                "rm -f log && mkfifo log && {{ {} --yes 2>log & }} && grep -q {step} log && kill -9 $! && ! wait $!",
+                relocate.script()
+            ));
+        };
+        println!("# a move that waits for a running job is aborted");
+        first.run(
+            "trellis queues create tenant-a.busy >&2 && trellis queues send tenant-a.busy 1 >&2 && \
+             trellis queues pull tenant-a.busy --timeout 1h >pulled",
+        );
+        interrupt("pausing");
+        assert_contains(&second.run(abort.script()), "aborted");
+        second.run_refused(abort.script(), "no move to abort");
+        jobs.assert_kept(&first);
+        first.run("trellis queues ack tenant-a.busy $(cut -d ' ' -f 1 pulled)");
+
+        println!("# a move that has deleted the jobs can only be finished");
+        interrupt("reassigning");
+        second.run_refused(abort.script(), "cannot be aborted");
+        assert_contains(&second.run(relocate.script()), "the move has finished");
+        assert_contains(&second.run(relocate.script()), "already finished");
+        assert_contains(&first.run(relocate.script()), "already in effect");
+        assert_moved(&second, &jobs);
+    });
+}
+
+#[test]
+fn a_tenant_moves_as_printed() {
+    with_machines("moving::a_tenant_moves_as_printed", || {
+        let [first, second] = two_shards();
+        let jobs = put_jobs(&first);
+        first.repeat(Procedure::read("relocate-dry-run").script());
+        first.run_confirming(Procedure::read("relocate").script());
+        assert_moved(&second, &jobs);
+    });
+}
+
+#[test]
+fn the_script_of_release_0_6_0_still_moves_a_tenant() {
+    let test = "moving::the_script_of_release_0_6_0_still_moves_a_tenant";
+    with_machines(test, || {
+        let [first, second] = two_shards();
+        let jobs = put_jobs(&first);
+        fs::write(first.path("/etc/trellis/move.sh"), SCRIPT_OF_0_6_0).expect("a file");
+        first.run("sh -e /etc/trellis/move.sh");
+        assert_moved(&second, &jobs);
+    });
+}
