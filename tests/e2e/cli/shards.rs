@@ -3,12 +3,17 @@
 use std::fs;
 
 use serde_json::json;
+use trellis_testkit::process::{Cluster, Timers, temporary_dir};
 
 use super::{Outcome, Shell, binary, proxy::drop_requests};
 
 /// Returns two shards, of which shard 0 has a job in `near`, and shard 1 has one in `far`.
 fn two_shards() -> Shell {
-    let shell = Shell::with_server(&binary(), 2);
+    let cluster = Cluster::builder().groups(2).timers(Timers::Tolerant);
+    let shell = Shell {
+        cluster: cluster.start().expect("a cluster"),
+        directory: temporary_dir().expect("a directory"),
+    };
     shell.ok("tubes place far* --group 1");
     shell.ok("tubes put near a");
     shell.ok("tubes put far b");
@@ -108,7 +113,7 @@ fn json_lists_and_totals_name_a_shard_that_is_down() {
         "queues purge * --dry-run",
         "tubes kick * 1 --dry-run",
         "queues dismiss * --dry-run",
-        "queues resend * --since 1h --dry-run",
+        "queues resend * --state dropped --dry-run",
     ]
     .map(|line| format!("{line} --json"));
     for line in &lines {
