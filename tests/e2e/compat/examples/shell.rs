@@ -46,10 +46,6 @@ impl Shell {
         shell
     }
 
-    pub(super) fn directory(&self) -> &Path {
-        &self.directory
-    }
-
     pub(super) fn write(&self, name: &str, content: &str) {
         let path = self.directory.join(name);
         fs::create_dir_all(path.parent().expect(name)).expect(name);

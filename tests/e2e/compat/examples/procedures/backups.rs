@@ -42,7 +42,7 @@ fn the_practice_on_three_machines_keeps_real_jobs() {
             let cleanup = Procedure::read("end-the-practice");
             first.run(cleanup.script());
             first.run_refused(cleanup.script(), "practice");
-            third.run_refused(move_aside.script(), "cannot");
+            third.run_refused(move_aside.script(), "Directory not empty");
             third.start();
             jobs.take_once(third);
         },
@@ -63,7 +63,7 @@ fn the_nightly_backup_covers_a_shard_that_is_added_later() {
         let add = Procedure::read("add-a-shard")
             .with("HOST", &second.host())
             .with("PATTERN", "b");
-        first.run(&add.command("group add"));
+        first.run(&add.command("trellis group add"));
         first.repeat(&add.command("tubes place"));
         jobs.put_each_state(&first, "b");
         run_cron_job(&first);
@@ -221,7 +221,7 @@ fn an_interrupted_restore_with_compose_can_be_repeated() {
         machine.run_refused(restore.script(), "No such file");
         machine.stop();
         machine.run_refused(save.script(), "");
-        machine.run_refused(restore.script(), "backup");
+        machine.run_refused(restore.script(), "incomplete");
         machine.run("rm jobs.trellis");
         machine.start();
         jobs.assert_kept(&machine);

@@ -66,11 +66,20 @@ fn a_rebuild_is_undone_and_repeated() {
         third.wait_for_voters(3);
         jobs.assert_kept(&third);
 
-        println!("# a running node is rebuilt only if it is damaged");
-        second.run_refused(&steps.command("--addr"), "");
-        third.stop();
-        third.run(&rebuild);
+        println!("# a running node rebuilds itself, but only if it is damaged");
+        let rebuild = steps.command("trellis rebuild");
+        third.run_refused(&rebuild, "quarantined");
+        let job = jobs.put(&third, "mail", State::Ready, &random_body(1));
+        third.run("trellis snapshot");
+        stop_and_damage(&third, &random_body(1));
         third.start();
+        third.wait_until_ready();
+        third.run(&format!(
+            r"printf 'peek {job}\r\nquit\r\n' | nc 10.0.0.3 11300"
+        ));
+        third.repeat("! systemctl is-active trellis");
+        third.start();
+        third.run(&rebuild);
         third.wait_for_voters(3);
         jobs.take_once(&third);
     });
@@ -162,12 +171,18 @@ fn lost_entries_are_merged_with_newer_jobs() {
         second.start();
         intact.wait_until_ready();
         jobs.put_many(&intact, "mail", 5);
-        intact.stop();
+        let term = |machine: &Machine| machine.status("term").as_u64().expect("a term");
+        let old_term = term(&intact);
         second.lose_disk();
+        intact.stop();
         second.run("cp -a earlier /var/lib/trellis/node");
         second.start();
         third.start();
         second.wait_until_ready();
+        // The copy also lacks the node's vote, so both sides could have entries of the same term.
+        while term(&second) <= old_term {
+            second.repeat("trellis member transfer-leader");
+        }
         jobs.put_each_state(&second, "mail");
         // The node may exit before it has opened its ports.
         let _ = intact.try_run("systemctl start trellis");

@@ -31,8 +31,8 @@ cd /srv
 umask 022
 exec bash -c "$2""#;
 
-/// The machine at 10.0.0.N, whose node is named `trellis-M`, where M is N - 1. Commands run as root,
-/// in `/srv`.
+/// The machine at 10.0.0.N, whose node is named `trellis-M`, where M is N - 1. Commands run as
+/// root, in `/srv`.
 pub(super) struct Machine {
     number: u8,
 }
@@ -236,7 +236,9 @@ pub(super) fn cluster<const NODES: usize>(numbers: [u8; NODES]) -> [Machine; NOD
         machine.start();
     }
     machines.iter().for_each(Machine::wait_until_ready);
-    machines[0].wait_for_voters(NODES);
+    if NODES > 1 {
+        machines[0].wait_for_voters(NODES);
+    }
     machines
 }
 

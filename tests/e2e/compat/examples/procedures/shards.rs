@@ -88,7 +88,7 @@ fn stranded_jobs_and_their_successors_stay_reachable() {
 
         println!("# a repetition deletes the current jobs, which the backup of step 1 returns");
         first.run_refused(&steps.command("backup save"), "exists");
-        first.run_refused(&steps.command("tubes place"), "");
+        first.run_refused(&steps.command("tubes place"), "as stranded");
         first.run_confirming(&clear);
         import(&first, "stranded/group-0", "--tube mail");
         current.take_once(&second);
