@@ -5,7 +5,7 @@ use std::io::Read;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use trellis_api::RawRequest;
-use ureq::http::Method;
+use ureq::http::{HeaderValue, Method, header};
 
 use super::{
     api::invalid_response,
@@ -93,11 +93,17 @@ impl Client {
         path: &str,
         body: String,
     ) -> Result<AdminResponse, Failure> {
-        let request = RawRequest {
+        let mut request = RawRequest {
             method,
             body: body.into(),
             ..RawRequest::get(path)
         };
+        // Some routes respond without reading the body. If it has not arrived by then, the node
+        // closes the connection, so a next request on it would fail.
+        if !request.body.is_empty() {
+            let close = HeaderValue::from_static("close");
+            request.headers.insert(header::CONNECTION, close);
+        }
         Ok(self.send(Port::Admin, &request)?.into())
     }
 }
@@ -137,5 +143,40 @@ impl AdminResponse {
             None => format!("the node responded with {}: {}", self.status, self.body),
         };
         Failure::new(Exit::Failed, message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io::Write as _, net::TcpListener, thread, time::Duration};
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_request_after_a_write_does_not_reuse_its_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("an address").to_string();
+        // This node answers one request per connection, and closes it as late as possible: when the
+        // next request begins.
+        thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let mut request = Vec::new();
+                let mut byte = [0];
+                while !(request.ends_with(b"{}")
+                    || request.starts_with(b"GET") && request.ends_with(b"\r\n\r\n"))
+                {
+                    stream.read_exact(&mut byte).expect("a request");
+                    request.extend(byte);
+                }
+                let response = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";
+                stream.write_all(response).expect("the client waits");
+                let _ = stream.read_exact(&mut byte);
+            }
+        });
+        let client = Client::anonymous(&address, Duration::from_secs(60));
+        client.post("/write", &json!({})).expect("a response");
+        client.get("/read").expect("a response");
     }
 }
