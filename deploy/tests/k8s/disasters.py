@@ -40,10 +40,9 @@ def restore_script(name: str = "latest") -> str:
     return fill_in(procedure("k8s-restore"), {"backup.restore=latest": f"backup.restore={name}"})
 
 
-def restore_local_file(terminal: Terminal, name: str) -> None:
-    """The manual's way to undo a restore or an uninstallation."""
-    terminal.run(fill_in(procedure("k8s-backup-tools"), {"jobs.trellis": name}))
-    terminal.run(restore_script(name))
+def undo_script(name: str) -> str:
+    """Uploads a local file and restores it, which is the manual's way to undo a restore or an uninstallation."""
+    return fill_in(procedure("k8s-backup-tools"), {"jobs.trellis": name}) + restore_script(name)
 
 
 def restore(release: Release) -> None:
@@ -81,10 +80,13 @@ def restore(release: Release) -> None:
         manifest = release.helm("get", "manifest", "trellis", f"--revision={revision}")
         expect("\nkind: PersistentVolumeClaim" not in manifest, "the release owned a claim, which pruning would delete")
         release.wait_healthy()
+        deployed = release.revision()
         release.expect_refused("scale --to 1", "rollback", "trellis", revision)
+        # Helm leaves a refused rollback pending, which blocks every upgrade.
+        release.helm("rollback", "trellis", deployed)
 
         for name, client.jobs in zip(terminal.saved_files()[1:], replaced, strict=True):
-            restore_local_file(terminal, name)
+            terminal.run(undo_script(name))
             client.expect_jobs()
     release.wait_healthy()
 
@@ -117,7 +119,7 @@ def restore_from_outside(release: Release) -> None:
         saved = terminal.saved_files()[-1]
         terminal.expect_refusal("not found", uninstall)
         install_again()
-        restore_local_file(terminal, saved)
+        terminal.run(undo_script(saved))
     client.expect_jobs()
 
 

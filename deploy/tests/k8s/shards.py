@@ -5,7 +5,7 @@ import json
 from .clients import Client, report_loads, start_loads
 from .commands import expect, run
 from .credentials import create_token
-from .disasters import BACKUPS, back_up, create_claim, expect_no_recovery, restore_local_file, restore_script
+from .disasters import BACKUPS, back_up, create_claim, expect_no_recovery, restore_script, undo_script
 from .manual import interrupt, procedure
 from .object_storage import rclone_flags, start_server
 from .release import Release, create_namespace, namespace
@@ -103,8 +103,10 @@ def wrong_shard(first: Release) -> None:
     with open_terminal(second) as terminal:
 
         def undo() -> None:
-            restore_local_file(terminal, terminal.saved_files()[-1])
+            restore, resume = interrupt(undo_script(terminal.saved_files()[-1]), before="outgoing resume")
+            terminal.run(restore)
             Terminal(first, terminal.directory).run(reconnect)
+            terminal.run(resume)
             client.expect_jobs()
 
         expect_no_recovery(terminal)
@@ -112,7 +114,8 @@ def wrong_shard(first: Release) -> None:
         second.wait_healthy()
         client.expect_jobs()
 
-        terminal.run(restore_script())
+        # The last step fails until the shards are reconnected.
+        terminal.run(interrupt(restore_script(), before="outgoing resume")[0])
         undo()
 
         client.put_jobs("tenant-b")
