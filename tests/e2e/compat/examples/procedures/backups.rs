@@ -101,10 +101,9 @@ fn run_cron_job(machine: &Machine) {
     let line = fs::read_to_string(machine.path("/etc/cron.d/trellis-backup")).expect("a file");
     let job = line.splitn(6, ' ').last().expect("a user and a command");
     // The machines share `/usr/bin` with the host, so their programs are elsewhere.
-    machine.run(&format!(
-        "sudo -u {}",
-        job.replace("/usr/bin/", "/run/bin/")
-    ));
+    let job = job.replace("/usr/bin/", "/run/bin/");
+    // An earlier backup of the same second would have the same name.
+    machine.repeat(&format!("sudo -u {job}"));
 }
 
 #[test]

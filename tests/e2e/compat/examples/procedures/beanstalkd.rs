@@ -66,7 +66,8 @@ fn the_way_back_survives_an_interruption() {
         second.run_refused(save.script(), "shard 0");
         first.start();
         second.repeat(save.script());
-        second.run(save.script());
+        // A backup of the same second would have the same name, and is refused.
+        second.repeat(save.script());
         first.stop();
         second.stop();
 
