@@ -195,7 +195,7 @@ fn lost_entries_are_merged_with_newer_jobs() {
         }
         recover(&intact);
         for machine in [&second, &third] {
-            machine.run(&Procedure::read("recover-from-a-survivor").command("trellis rebuild"));
+            machine.repeat(&Procedure::read("recover-from-a-survivor").command("trellis rebuild"));
             machine.start();
         }
         second.wait_for_voters(3);
