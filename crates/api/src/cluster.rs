@@ -28,6 +28,11 @@ pub struct Cluster {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Memory, required = false)]
     pub memory: Option<Memory>,
+    /// The bytes of job bodies that the shard can still store, or 0 while it refuses puts. Omitted
+    /// by earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u64, required = false)]
+    pub job_bytes_free: Option<u64>,
     /// Whether its shard can lose a node. Omitted by earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Assessment, required = false)]
@@ -54,6 +59,11 @@ pub struct Group {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Memory, required = false)]
     pub memory: Option<Memory>,
+    /// The bytes of job bodies that the shard can still store, or 0 while it refuses puts. Omitted
+    /// by earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u64, required = false)]
+    pub job_bytes_free: Option<u64>,
     /// Whether it can lose a node. Omitted if it did not respond, or runs an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Assessment, required = false)]

@@ -325,8 +325,8 @@ impl ProgressFile {
         self.write(&format!("twice {source_id}@{tube}{target_id}\n"), false)
     }
 
-    /// Records that the jobs that an earlier run sent without getting a reply may be processed twice,
-    /// because they are put again.
+    /// Records that the jobs that an earlier run sent without getting a reply may be processed
+    /// twice, because they are put again.
     pub(crate) fn record_unconfirmed_as_duplicates(&mut self) -> Result<(), Failure> {
         for (source_id, tube) in std::mem::take(&mut self.unconfirmed) {
             self.record_duplicate(source_id, &tube, None)?;

@@ -112,7 +112,8 @@ impl Client {
         similar.pop_first().map(|(_, name)| name)
     }
 
-    /// Like [`Self::call_with_key`], but does not search for a similar name if the queue is missing.
+    /// Like [`Self::call_with_key`], but does not search for a similar name if the queue is
+    /// missing.
     pub fn call_without_hint<O: Operation>(
         &self,
         request: &Request<O>,

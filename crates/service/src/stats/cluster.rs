@@ -19,6 +19,11 @@ pub(crate) async fn show(
         used: status.memory_used_bytes,
         allowed: status.memory_allowed_bytes,
     });
+    let job_bytes_free = Some(if status.puts_refused {
+        0
+    } else {
+        status.job_bytes_max.saturating_sub(status.job_bytes)
+    });
     let members = status.members.into_iter().map(|member| Member {
         name: member.name,
         id: member.node,
@@ -43,6 +48,9 @@ pub(crate) async fn show(
             queues: Vec::new(),
             silent: response.is_none(),
             memory: response.as_ref().and_then(|response| response.memory),
+            job_bytes_free: response
+                .as_ref()
+                .and_then(|response| response.job_bytes_free),
             assessment: response
                 .as_ref()
                 .and_then(|response| response.assessment.clone()),
@@ -62,6 +70,7 @@ pub(crate) async fn show(
             queues: Vec::new(),
             silent: false,
             memory,
+            job_bytes_free,
             assessment: Some(status.assessment.clone()),
             leader: status.leader.clone(),
             members: members.clone(),
@@ -79,6 +88,7 @@ pub(crate) async fn show(
         name,
         members,
         memory,
+        job_bytes_free,
         assessment: Some(status.assessment),
         groups,
         node: status.name,

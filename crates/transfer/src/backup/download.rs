@@ -49,15 +49,6 @@ pub(crate) fn save_shard(admin: &Client, group: GroupId, path: &Path) -> Result<
     target.finish().map(drop)
 }
 
-/// Checks that a backup of `group` starts, and that this release can read its format.
-pub(crate) fn probe_shard(admin: &Client, group: GroupId) -> Result<(), Failure> {
-    let stream = admin.stream(&format!("/v1/backup?group={group}"))?;
-    let opened = BackupReader::open(stream);
-    opened
-        .map(drop)
-        .map_err(|error| download_failure("the backup", error))
-}
-
 fn download_failure(name: &str, error: BackupError) -> Failure {
     match error {
         // The download was interrupted, so a retry may succeed.

@@ -21,6 +21,8 @@ use crate::{
     source::{backup_file, file::FileSource},
 };
 
+const CLOCK_DIFFERENCE_MAX_S: u64 = 10;
+
 /// The part of a backup that belongs to the move.
 pub(super) struct Copy {
     pub(super) queues: BTreeSet<TubeName>,
@@ -65,8 +67,8 @@ impl Copy {
         }
     }
 
-    /// Whether all queues were closed and paused, with nothing in flight, when the backup was taken.
-    /// Otherwise a job in it may be running.
+    /// Whether all queues were closed and paused, with nothing in flight, when the backup was
+    /// taken. Otherwise a job in it may be running.
     pub(super) fn is_at_rest(&self) -> bool {
         let managed = &self.content.managed;
         let is_stopped = |name| {
@@ -74,6 +76,23 @@ impl Copy {
             is_closed && managed.is_paused(name)
         };
         managed.in_flight() == 0 && self.queues.iter().all(is_stopped)
+    }
+
+    /// Fails if the node's clock disagrees with these local times. A backup gives the end of a
+    /// delay by the node's clock, and the import subtracts the local time from that.
+    pub(super) fn check_taken_between(&self, start_ms: u64, end_ms: u64) -> Result<(), Failure> {
+        let taken_at_ms = self.content.managed.taken_at_ms();
+        let difference_ms = start_ms
+            .saturating_sub(taken_at_ms)
+            .max(taken_at_ms.saturating_sub(end_ms));
+        if difference_ms <= CLOCK_DIFFERENCE_MAX_S * 1_000 {
+            return Ok(());
+        }
+        let reason = format!(
+            "the clocks of this machine and of the old shard differ by {} s, which would change the delays of jobs",
+            difference_ms / 1_000
+        );
+        Err(Failure::new(Exit::Failed, reason))
     }
 
     /// Fails if the new shard could not be given a job or a setting.
@@ -93,12 +112,12 @@ impl Copy {
         saved_queues([self]).map(drop)
     }
 
-    pub(super) fn ids_by_queue(&self) -> BTreeMap<&TubeName, Vec<JobId>> {
-        let mut ids = BTreeMap::<_, Vec<_>>::new();
-        for job in &self.content.jobs {
-            ids.entry(&job.tube).or_default().push(job.header.job);
-        }
-        ids
+    /// Returns the queue and ID of each job, in an order that every run reproduces.
+    pub(super) fn sorted_jobs(&self) -> Vec<(&TubeName, JobId)> {
+        let jobs = self.content.jobs.iter();
+        let mut jobs: Vec<_> = jobs.map(|job| (&job.tube, job.header.job)).collect();
+        jobs.sort_unstable();
+        jobs
     }
 
     pub(super) fn to_record(&self, file: String) -> CopyRecord {

@@ -41,7 +41,7 @@ pub fn run(args: &RelocateArgs) -> Result<(), Failure> {
     let mut remote = Remote::connect(args)?;
     let mut directory = match Directory::open(&args.dir)? {
         Some(directory) => {
-            plan::check_resumable(&remote, &reassignment, &directory)?;
+            plan::check_resumable(&remote, &reassignment, &directory, args.abort)?;
             directory
         }
         None if args.abort => {
@@ -56,6 +56,10 @@ pub fn run(args: &RelocateArgs) -> Result<(), Failure> {
     if args.abort {
         check_abortable(&directory)?;
     }
+    if args.confirm.dry_run && directory.state.stage == Stage::Finished {
+        print("the move has already finished\n");
+        return Ok(());
+    }
     if args.confirm.dry_run {
         let action = if args.abort { "abort" } else { "continue" };
         let progress = directory.state.describe();
@@ -65,7 +69,9 @@ pub fn run(args: &RelocateArgs) -> Result<(), Failure> {
     remote.start_retrying()?;
     if args.abort {
         source::reopen(&remote, directory)?;
-        print("aborted the move; the queues are as before, and converted tubes remain queues\n");
+        print(
+            "aborted the move; the queues are open or paused as before, and converted tubes remain queues\n",
+        );
         return Ok(());
     }
     finish(&remote, &reassignment, &mut directory, args)
@@ -100,8 +106,12 @@ fn check_abortable(directory: &Directory) -> Result<(), Failure> {
     if directory.state.is_abortable() {
         return Ok(());
     }
+    let next_step = match directory.state.stage {
+        Stage::Finished => "to undo it, start another move",
+        _ => "repeat the command without --abort",
+    };
     let reason = format!(
-        "the move cannot be aborted, because {}: repeat the command without --abort",
+        "the move cannot be aborted, because {}: {next_step}",
         directory.state.describe()
     );
     Err(Failure::new(Exit::Failed, reason))

@@ -1,7 +1,12 @@
 //! The checks before a move changes anything, and the plan that the user confirms.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    thread,
+    time::{Duration, Instant},
+};
 
+use serde_json::json;
 use trellis_api::{
     Operation as _,
     admin::GroupsOverview,
@@ -25,9 +30,12 @@ use super::{
     state::{Directory, Stage},
 };
 use crate::{
-    backup::probe_shard,
+    copier::RETRY_DELAY,
     report::{job_count_text, with_commas},
 };
+
+/// How long a node that has just started may take to learn the levels of the other shards.
+const LEVELS_WAIT: Duration = Duration::from_secs(5);
 
 /// A move that nothing is known to prevent.
 pub(super) struct Plan {
@@ -53,7 +61,7 @@ impl Plan {
         remote: &Remote,
         reassignment: &Reassignment,
     ) -> Result<Option<Self>, Failure> {
-        let overview = remote.settled_overview()?;
+        let overview = overview_with_levels(remote)?;
         check_rule(reassignment, &overview)?;
         if reassignment.is_in_effect(&overview) {
             return Ok(None);
@@ -87,10 +95,7 @@ impl Plan {
                 .filter(|(name, tube)| tube.managed && stays(name));
             plan.check_room(group, staying.count() as u64)?;
         }
-        for source in sources {
-            probe_shard(&remote.admin, source)
-                .map_err(|failure| failure.context(format!("cannot back up shard {source}")))?;
-        }
+        check_admin_permissions(remote)?;
         // A preview needs the same permission as the changes to a queue.
         change_each(plan.queues.keys(), |name| {
             let request = PreviewQueue::request(name.clone(), ProposedChange::default());
@@ -149,7 +154,14 @@ impl Plan {
             .members
             .iter()
             .filter_map(|member| member.disk.as_ref());
-        let free_disk = disks.map(|disk| disk.free).min();
+        // Release 0.6.0 reports only its disks.
+        let free_disk = group.job_bytes_free.or(disks.map(|disk| disk.free).min());
+        if group.job_bytes_free == Some(0) && self.reassignment.groups.contains(&group.group) {
+            return Err(refusal(format!(
+                "shard {} refuses puts; run `trellis health` on one of its nodes",
+                group.group
+            )));
+        }
         for (unit, needed, available) in [
             ("queues", queues, Some(limits::QUEUES_MAX)),
             (
@@ -157,7 +169,7 @@ impl Plan {
                 jobs * limits::JOB_MEMORY_BYTES,
                 free_memory,
             ),
-            ("bytes of disk space", bytes, free_disk),
+            ("bytes of jobs", bytes, free_disk),
         ] {
             if let Some(available) = available.filter(|available| *available < needed) {
                 return Err(refusal(format!(
@@ -253,6 +265,35 @@ fn notes(queue: &Queue) -> Vec<String> {
     notes
 }
 
+fn overview_with_levels(remote: &Remote) -> Result<GroupsOverview, Failure> {
+    let deadline = Instant::now() + LEVELS_WAIT;
+    loop {
+        let overview = remote.settled_overview()?;
+        let has_levels = overview
+            .groups
+            .iter()
+            .all(|listed| listed.feature_level.is_some());
+        if has_levels || Instant::now() >= deadline {
+            return Ok(overview);
+        }
+        thread::sleep(RETRY_DELAY);
+    }
+}
+
+/// Asks for a backup of no shard, and for a placement without a pattern. A node checks the
+/// permission before it rejects such a request.
+fn check_admin_permissions(remote: &Remote) -> Result<(), Failure> {
+    let backup = remote.admin.get("/v1/backup?group=none")?;
+    let placement = remote.admin.post("/v1/routing", &json!({}))?;
+    for (action, response) in [("take a backup", backup), ("reassign tubes", placement)] {
+        if matches!(response.status, 401 | 403) {
+            let denied = response.into_result();
+            denied.map_err(|failure| failure.context(format!("cannot {action}")))?;
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a rule that the cluster would refuse only after the jobs are deleted.
 fn check_rule(reassignment: &Reassignment, overview: &GroupsOverview) -> Result<(), Failure> {
     let exists = |group: &&GroupId| overview.groups.iter().any(|listed| listed.group == **group);
@@ -296,7 +337,7 @@ fn check_shards(
             }
             None => {
                 let reason = format!(
-                    "the feature level of shard {group} is unknown: it is unreachable, has just started, or needs an upgrade"
+                    "the feature level of shard {group} is unknown: it is unreachable, or needs an upgrade"
                 );
                 return Err(Failure::new(Exit::Temporary, reason));
             }
@@ -369,6 +410,7 @@ pub(super) fn check_resumable(
     remote: &Remote,
     reassignment: &Reassignment,
     directory: &Directory,
+    is_abort: bool,
 ) -> Result<(), Failure> {
     let state = &directory.state;
     let path = directory.path().display();
@@ -386,6 +428,10 @@ pub(super) fn check_resumable(
         ));
     }
     for (group, cluster) in &state.clusters {
+        // An old shard no longer matters once it is empty, and may have been removed.
+        if state.stage != Stage::Emptying && !reassignment.groups.contains(group) {
+            continue;
+        }
         let mut listed = overview.groups.iter();
         if !listed.any(|listed| listed.group == *group && listed.cluster == *cluster) {
             return mismatch(format!(
@@ -394,5 +440,53 @@ pub(super) fn check_resumable(
             ));
         }
     }
+    if state.stage == Stage::Emptying && !is_abort {
+        check_admin_permissions(remote)?;
+    }
     read_cluster(remote, &overview).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_without_room_is_refused() {
+        let queue = json!({
+            "name": "a", "managed": false, "ready": 10, "delayed": 0, "in_flight": 0, "buried": 0,
+            "waiting": 0, "bytes": 500, "pause_left_s": 0,
+        });
+        let route = Route {
+            from: GroupId(0),
+            to: GroupId(1),
+        };
+        let queue = serde_json::from_value(queue).expect("a queue");
+        let plan = Plan {
+            clusters: BTreeMap::new(),
+            reassignment: Reassignment::parse("a", &[1]).expect("a pattern"),
+            queues: BTreeMap::from([(tube_name("a").expect("a name"), (route, queue))]),
+            schedules: Vec::new(),
+        };
+        let memory = 10 * limits::JOB_MEMORY_BYTES;
+        for (shard, job_bytes_free, free_memory, queues, expected) in [
+            (1, 500, memory, 0, None),
+            (0, 0, 0, 0, None),
+            (1, 0, memory, 0, Some("refuses puts")),
+            (1, 499, memory, 0, Some("500 bytes of jobs")),
+            (1, 500, memory - 1, 0, Some("bytes of memory")),
+            (1, 500, memory, limits::QUEUES_MAX, Some("queues")),
+        ] {
+            let group = json!({
+                "group": shard, "queues": [], "silent": false, "members": [],
+                "job_bytes_free": job_bytes_free,
+                "memory": { "used": 7, "allowed": 7 + free_memory },
+            });
+            let group = serde_json::from_value(group).expect("a shard");
+            match (plan.check_room(&group, queues), expected) {
+                (Ok(()), None) => {}
+                (Err(failure), Some(reason)) if failure.message.contains(reason) => {}
+                other => panic!("{other:?}"),
+            }
+        }
+    }
 }

@@ -27,8 +27,8 @@ use trellis_types::TubeName;
 use super::args::RelocateArgs;
 use crate::copier::{OUTAGE_MAX, RETRY_DELAY};
 
-/// How many queues are changed at the same time. Concurrent commands share a sync, so that thousands
-/// of queues can be deleted within the wait of one placement.
+/// How many queues are changed at the same time. Concurrent commands share a sync, so that
+/// thousands of queues can be deleted within the wait of one placement.
 const CONCURRENCY: usize = 16;
 
 /// Clients for the HTTP API and the admin port of one cluster.

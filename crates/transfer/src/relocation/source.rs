@@ -21,8 +21,9 @@ use trellis_cli::{
     exit::{Exit, Failure},
     output::notice,
     preflight::parse_change,
+    utc,
 };
-use trellis_types::{GroupId, TubeName, limits::BULK_MESSAGES_MAX};
+use trellis_types::{GroupId, JobId, TubeName, limits::BULK_MESSAGES_MAX};
 
 use super::{
     copies::Copy,
@@ -71,13 +72,22 @@ impl Source<'_> {
                 Err(reason) => obstacle = reason,
             }
         }
-        let reason = format!("the tubes were not reassigned in {ROUNDS_MAX} attempts: {obstacle}");
+        let reason = format!(
+            "the tubes were not reassigned in {ROUNDS_MAX} attempts: {obstacle}. Stop any clients that \
+             keep creating tubes with this pattern"
+        );
         Err(Failure::new(Exit::Temporary, reason))
     }
 
     /// The inner error is an obstacle that another round may overcome.
     fn run_round(&mut self, owners: &Owners, wait_s: u64) -> Result<Result<(), String>, Failure> {
-        let tubes = self.stop_queues(owners, wait_s)?;
+        let mut tubes = self.stop_queues(owners, wait_s)?;
+        if self.delete_copied_jobs()? > 0 {
+            let current = self.moving_tubes(owners)?.into_iter();
+            tubes = current
+                .filter(|(name, _)| tubes.contains_key(name))
+                .collect();
+        }
         let blocking = self.blocking_tubes(&tubes);
         let shards: BTreeSet<_> = blocking
             .filter_map(|name| Some(owners.route(name)?.from))
@@ -95,12 +105,20 @@ impl Source<'_> {
             copy.check_importable()?;
             taken.push((file, copy));
         }
+        // If clients keep creating tubes, the move fails here, while it can still be aborted.
+        if self.copies.is_empty() {
+            let current = self.moving_tubes(owners)?;
+            let mut blocking = self.blocking_tubes(&current);
+            if let Some(name) = blocking.find(|name| !tubes.contains_key(name)) {
+                return Ok(Err(format!("{name} has appeared during the copy")));
+            }
+        }
         for (file, copy) in taken {
             self.directory.state.copies.push(copy.to_record(file));
-            self.directory.save()?;
-            self.delete_copied_jobs(&copy)?;
             self.copies.push(copy);
         }
+        self.directory.save()?;
+        self.delete_copied_jobs()?;
         if let Some(name) = self.blocking_tubes(&self.moving_tubes(owners)?).next() {
             return Ok(Err(format!("{name} has changed since the copy")));
         }
@@ -161,7 +179,7 @@ impl Source<'_> {
 
     /// Records the tubes' original state, converts the plain ones, and pauses all.
     fn pause(&mut self, tubes: &Tubes) -> Result<(), Failure> {
-        notice(&format!("pausing {} of the tubes", tubes.len()));
+        notice("pausing the queues");
         let remote = self.remote;
         let originals = &mut self.directory.state.originals;
         for name in tubes.keys() {
@@ -195,48 +213,54 @@ impl Source<'_> {
     ) -> Result<Copy, Failure> {
         let path = self.directory.path().join(file);
         notice(&format!("copying shard {shard} to {}", path.display()));
+        let started_ms = utc::now_ms();
         // The plan has shown that the backup is permitted, so only the disk can fail for good.
         self.remote
             .retry(|| match save_shard(&self.remote.admin, shard, &path) {
                 Err(failure) if failure.exit != Exit::Disk => Err(temporary(failure.message)),
                 result => Ok(result?),
             })?;
-        Copy::read(self.directory, file, queues)
+        let finished_ms = utc::now_ms();
+        let copy = Copy::read(self.directory, file, queues)?;
+        copy.check_taken_between(started_ms, finished_ms)?;
+        Ok(copy)
     }
 
-    /// Deletes by ID, so that a job that the copy lacks cannot be affected. The queues remain, and
-    /// go on refusing puts however long this takes.
-    fn delete_copied_jobs(&mut self, copy: &Copy) -> Result<(), Failure> {
-        let total = copy.content.jobs.len();
-        notice(&format!(
-            "the copy is verified; deleting its {} from the old shard",
-            job_count_text(total as u64)
-        ));
-        let mut progress = Progress::new(false);
-        let mut done = 0;
-        for (queue, ids) in copy.ids_by_queue() {
-            for ids in ids.chunks(BULK_MESSAGES_MAX) {
-                let action = Action {
-                    action: Verb::Delete,
-                    selection: None,
-                    ids: Some(ids.iter().copied().map(message_id).collect()),
-                    all: false,
-                    to: None,
-                    in_flight: false,
-                };
-                let request = ActOnMessages::request(queue.clone(), action);
-                let deleted = self.remote.call(&request)?.parse()?.done;
+    /// Deletes the jobs of the recorded copies from the old shards, unless that has been done, and
+    /// returns their number. It deletes by ID, so that a job that the copies lack cannot be
+    /// affected. The queues remain, and go on refusing puts however long this takes.
+    fn delete_copied_jobs(&mut self) -> Result<usize, Failure> {
+        let mut count = 0;
+        for (index, copy) in self.copies.iter().enumerate() {
+            let file = self.directory.state.copies[index].file.clone();
+            let mut jobs = copy.sorted_jobs();
+            let total = jobs.len();
+            let mut done = self.directory.deleted_jobs(&file).min(total);
+            jobs.drain(..done);
+            if jobs.is_empty() {
+                continue;
+            }
+            count += jobs.len();
+            notice(&format!(
+                "the copy is verified; deleting {} from the old shard",
+                job_count_text(jobs.len() as u64)
+            ));
+            let mut progress = Progress::new(false);
+            let by_queue = jobs.chunk_by(|one, other| one.0 == other.0);
+            for batch in by_queue.flat_map(|jobs| jobs.chunks(BULK_MESSAGES_MAX)) {
                 // This also counts jobs that an attempt without a response has deleted.
-                let vanished = (ids.len() as u64).saturating_sub(deleted);
+                let vanished =
+                    (batch.len() as u64).saturating_sub(delete_batch(self.remote, batch)?);
                 if vanished > 0 {
                     self.directory.state.vanished_jobs += vanished;
                     self.directory.save()?;
                 }
-                done += ids.len();
+                done += batch.len();
+                self.directory.record_deleted_jobs(&file, done)?;
                 progress.update(|_| format!("deleted {done} of {total} jobs"));
             }
         }
-        Ok(())
+        Ok(count)
     }
 
     /// Requests the placement, and deletes the empty queues while it holds back puts and
@@ -286,7 +310,8 @@ impl Source<'_> {
         tubes.retain(|_, tube| tube.managed && tube.pause_left_s > 0);
         change_each(tubes.keys(), |name| {
             // Without a selection, the cluster refuses to delete a queue that has a job. A
-            // dead-letter queue is in use until its sources are deleted, and waits for the next call.
+            // dead-letter queue is in use until its sources are deleted, and waits for the next
+            // call.
             let is_tolerated =
                 |code| matches!(code, Code::NotEmpty | Code::InUse | Code::QueueNotFound);
             match self.remote.call(&DeleteQueue::request(name.clone(), ())) {
@@ -294,6 +319,22 @@ impl Source<'_> {
                 result => result.map(drop),
             }
         })
+    }
+}
+
+/// Deletes jobs of one queue, and returns how many of them it still had.
+fn delete_batch(remote: &Remote, batch: &[(&TubeName, JobId)]) -> Result<u64, Failure> {
+    let action = Action {
+        action: Verb::Delete,
+        selection: None,
+        ids: Some(batch.iter().map(|(_, job)| message_id(*job)).collect()),
+        all: false,
+        to: None,
+        in_flight: false,
+    };
+    match remote.call(&ActOnMessages::request(batch[0].0.clone(), action)) {
+        Err(error) if error.has_code(Code::QueueNotFound) => Ok(0),
+        response => Ok(response?.parse()?.done),
     }
 }
 

@@ -104,7 +104,8 @@ impl Directory {
     pub(super) fn open(path: &Path) -> Result<Option<Self>, Failure> {
         if !path.try_exists().map_err(|error| failure(path, &error))? {
             let parent = path.parent().filter(|parent| *parent != Path::new(""));
-            // A missing parent is not created, because that could hide a volume that is not mounted.
+            // A missing parent is not created, because that could hide a volume that is not
+            // mounted.
             fs::metadata(parent.unwrap_or(Path::new(".")))
                 .map_err(|error| failure(path, &error))?;
             return Ok(None);
@@ -154,6 +155,30 @@ impl Directory {
         format!("{COPY_PREFIX}{number}-of-shard-{group}.trellis")
     }
 
+    /// Returns how many jobs of a copy have been deleted from the cluster, or fewer.
+    pub(super) fn deleted_jobs(&self, copy: &str) -> usize {
+        let text = fs::read_to_string(self.deletion_file(copy)).unwrap_or_default();
+        text.trim().parse().unwrap_or(0)
+    }
+
+    /// The file is small and not synced, because it changes with every request. If it is lost, the
+    /// next run repeats the deletion, and overestimates how many jobs may run twice.
+    pub(super) fn record_deleted_jobs(&self, copy: &str, count: usize) -> Result<(), Failure> {
+        let path = self.deletion_file(copy);
+        // The number only grows, so the file needs no truncation, which a kill could interrupt.
+        let file = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(&path);
+        file.and_then(|mut file| file.write_all(format!("{count}\n").as_bytes()))
+            .map_err(|error| failure(&path, &error))
+    }
+
+    fn deletion_file(&self, copy: &str) -> PathBuf {
+        self.path.join(copy).with_extension("deleted")
+    }
+
     /// Replaces the state file atomically, and syncs it.
     pub(super) fn save(&self) -> Result<(), Failure> {
         let partial = self.path.join(PARTIAL_STATE_FILE);
@@ -172,8 +197,8 @@ impl Directory {
         self.save()
     }
 
-    /// Deletes the files of an aborted move, so that the directory can be used again. The state goes
-    /// last, because a later run refuses files without one.
+    /// Deletes the files of an aborted move, so that the directory can be used again. The state
+    /// goes last, because a later run refuses files without one.
     pub(super) fn clear(self) -> Result<(), Failure> {
         let remove = || {
             for entry in fs::read_dir(&self.path)? {

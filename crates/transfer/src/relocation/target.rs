@@ -128,7 +128,7 @@ fn dead_letter_depth(queues: &Queues, name: &TubeName) -> usize {
     chain.skip(1).take(queues.len()).count()
 }
 
-/// A job is in several copies if a run was interrupted before it deleted the job.
+/// A job is in several copies if it changed its queue before it was deleted, as a dead letter does.
 fn keep_first_occurrences(copies: &mut [Copy]) {
     let mut seen = BTreeSet::<JobId>::new();
     for copy in copies {
@@ -205,8 +205,8 @@ fn set_limits(remote: &Remote, name: &TubeName, queue: &SavedQueue) -> Result<()
     remote.patch(name, change)
 }
 
-/// This comes after the import, so that a webhook that the new shard refuses keeps no job waiting in
-/// the directory.
+/// This comes after the import, so that a webhook that the new shard refuses keeps no job waiting
+/// in the directory.
 fn start_consumers(remote: &Remote, queues: &Queues, state: &State) -> Result<(), Failure> {
     change_each(queues.keys(), |name| {
         let queue = &queues[name];

@@ -1,5 +1,5 @@
-//! Moves a large tenant under producers and converting workers, and kills the command or a node at a
-//! random point. The test's own records say which jobs must exist.
+//! Moves a large tenant under producers and converting workers, and kills the command or a node at
+//! a random point. The test's own records say which jobs must exist.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use trellis_testkit::{
     Client,
     admin::http_request,
-    process::{Cluster, temporary_dir},
+    process::{Cluster, Timers, temporary_dir},
     user::text,
     wait_until,
 };
@@ -110,7 +110,7 @@ impl Drop for StopClients<'_> {
 /// Gives each queue ready, delayed and buried jobs. A third of the queues are plain tubes.
 fn fill(shell: &Shell, ledger: &Ledger) {
     let api = shell.api();
-    let dead_letters = json!({ "dead_letter_queue": DEAD_LETTER_QUEUE, "max_retries": 7 });
+    let dead_letters = json!({ "dead_letter_queue": DEAD_LETTER_QUEUE, "max_retries": 0 });
     api.expect_ok("PUT", &format!("/queues/{DEAD_LETTER_QUEUE}"), json!({}));
     api.expect_ok("PUT", "/queues/a.0", dead_letters);
     for index in 0..QUEUES {
@@ -135,26 +135,41 @@ fn fill(shell: &Shell, ledger: &Ledger) {
             client.send(&put).expect("a put");
             numbers.push((number, state));
         }
-        let mut burials = Vec::new();
+        let mut deaths = Vec::new();
         for (number, state) in numbers {
             let Ok(Reply::Inserted(job)) = client.receive() else {
                 panic!("job {number} was refused");
             };
             if state == "dead" {
-                burials.push(job);
+                deaths.push(job);
             }
             ledger.acknowledge(number, &name, if is_dead_letter { "ready" } else { state });
         }
-        for &job in &burials {
+        for &job in &deaths {
             let priority = Priority(1_024);
+            let delay = Seconds(0);
+            let give_up = if is_dead_letter {
+                Request::Release {
+                    job,
+                    priority,
+                    delay,
+                }
+            } else {
+                Request::Bury { job, priority }
+            };
             client.send(&Request::ReserveJob(job)).expect("sent");
-            client.send(&Request::Bury { job, priority }).expect("sent");
+            client.send(&give_up).expect("sent");
         }
-        for _ in burials {
+        for _ in deaths {
             assert!(matches!(client.receive(), Ok(Reply::Reserved { .. })));
-            assert_eq!(client.receive().expect("a reply"), Reply::Buried);
+            assert!(matches!(
+                client.receive(),
+                Ok(Reply::Buried | Reply::Released)
+            ));
         }
     }
+    assert_eq!(shell.get(DEAD_LETTER_QUEUE)["ready"], JOBS_PER_QUEUE);
+    shell.ok("queues set a.0 --max-retries 100");
     shell.ok(&format!("queues pause {PAUSED_QUEUE}"));
 }
 
@@ -245,12 +260,16 @@ fn check_seed(seed: u64) {
     let cluster = Cluster::builder()
         .groups(2)
         .nodes(NODES_PER_SHARD)
+        .timers(Timers::Tolerant)
         .auto_restart();
     let shell = when_linked(Shell {
         cluster: cluster.start().expect("a cluster"),
         directory: temporary_dir().expect("a directory"),
     });
-    shell.ok(&format!("tubes place a.* --group {old_shard}"));
+    wait_until("the first placement", || {
+        let outcome = shell.run(&format!("tubes place a.* --group {old_shard}"), "");
+        (outcome.code == Some(0)).then_some(()).ok_or(outcome)
+    });
     let ledger = Ledger::default();
     fill(&shell, &ledger);
 
@@ -327,7 +346,8 @@ fn check_jobs(shell: &Shell, ledger: Ledger, victim: Victim, new_shard: u16, rep
             ),
         }
         let may_run = place.1 == "ready" && place.0 != PAUSED_QUEUE;
-        // A new job can reach the paused queue's name before the move has paused it in the new shard.
+        // A new job can reach the paused queue's name before the move has paused it in the new
+        // shard.
         let is_new = *number >= QUEUES * JOBS_PER_QUEUE;
         assert!(
             may_run || is_new || !has_run.contains(number),

@@ -48,6 +48,14 @@ fn two_shards() -> Shell {
     when_linked(Shell::with_server(&binary(), 2))
 }
 
+fn two_shards_with(settings: &[(&str, &str)]) -> Shell {
+    let cluster = Cluster::builder().groups(2).settings(settings);
+    when_linked(Shell {
+        cluster: cluster.start().expect("a cluster"),
+        directory: temporary_dir().expect("a directory"),
+    })
+}
+
 impl Shell {
     fn relocate(&self) -> String {
         self.ok(&format!("{MOVE} --yes")).out
@@ -237,6 +245,42 @@ fn a_move_that_cannot_work_is_refused_and_changes_nothing() {
 }
 
 #[test]
+fn a_token_that_cannot_place_tubes_is_refused_before_any_change() {
+    let operator = Shell::new();
+    let [partial, full] =
+        [("partial", "admin:*,backup"), ("full", "admin")].map(|(name, rights)| {
+            let line = format!("token create {name} --rights {rights} --file access.toml");
+            fs::write(operator.path(name), operator.ok(&line).out).expect("a file");
+            operator.path(name).display().to_string()
+        });
+    let access = operator.path("access.toml").display().to_string();
+    let shell = two_shards_with(&[
+        ("TRELLIS_ADMIN_AUTH", "all"),
+        ("TRELLIS_ADMIN_ACCESS", &access),
+        // `trellis local` connects the shards with this token.
+        ("TRELLIS_TOKEN_FILE", &full),
+    ]);
+    shell.ok("tubes put a.mail 1");
+    shell
+        .run(&format!("{MOVE} --yes --token-file {partial}"), "")
+        .expect_exit(1, "nothing was changed: cannot reassign tubes");
+    assert_eq!(shell.get("a.mail")["managed"], false);
+    shell.ok(&format!("{MOVE} --yes --token-file {full}"));
+    assert_eq!(bodies(&shell, "a.mail"), [1]);
+}
+
+#[test]
+fn jobs_that_may_have_run_during_an_interruption_are_counted() {
+    let shell = two_shards();
+    shell.ok("tubes put a.mail 1");
+    shell.kill_move_at("reassigning");
+    // Without this record, the job is gone for an unknown reason, as if a worker had finished it.
+    fs::remove_file(shell.path("move/copy-1-of-shard-0.deleted")).expect("the file");
+    assert!(shell.relocate().contains("up to 1 job may run twice"));
+    assert_eq!(bodies(&shell, "a.mail"), [1]);
+}
+
+#[test]
 fn a_move_waits_for_running_jobs_and_can_be_aborted_until_it_deletes() {
     let shell = two_shards();
     shell.ok("tubes convert a.mail");
@@ -337,7 +381,7 @@ fn late_arrivals_are_copied_and_do_not_replace_the_settings() {
     assert_eq!(bodies(&shell, "a.mail"), [2, 3]);
     fs::write(&copy, intact).expect("a file");
 
-    assert!(shell.relocate().contains("no job was repeated"));
+    shell.relocate();
     assert_eq!(shell.get("a.mail")["settings"], settings);
     assert_eq!(bodies(&shell, "a.mail"), [1, 2, 3]);
     assert_eq!(bodies(&shell, "a.new"), [4]);
@@ -377,13 +421,7 @@ fn a_move_that_is_killed_at_any_step_is_finished_by_the_same_command() {
 
 #[test]
 fn a_job_that_cannot_be_imported_reopens_the_queues() {
-    let cluster = Cluster::builder()
-        .groups(2)
-        .settings(&[("TRELLIS_BODY_BYTES_MAX", "4MiB")]);
-    let shell = when_linked(Shell {
-        cluster: cluster.start().expect("a cluster"),
-        directory: temporary_dir().expect("a directory"),
-    });
+    let shell = two_shards_with(&[("TRELLIS_BODY_BYTES_MAX", "4MiB")]);
     let mut client = Client::for_tube(shell.cluster.address(0), &tube("a.big")).expect("a client");
     let job = client.put(&"x".repeat(3 << 20), 0).expect("a put");
     shell

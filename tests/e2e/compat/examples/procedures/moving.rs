@@ -4,7 +4,7 @@ use std::fs;
 
 use super::{
     jobs::Jobs,
-    machine::{Machine, two_shards},
+    machine::{Machine, cluster, two_shards},
     procedure::Procedure,
     with_machines,
 };
@@ -35,6 +35,14 @@ fn put_jobs(machine: &Machine) -> Jobs {
     jobs
 }
 
+/// Returns a script that starts the move, and kills it as soon as it announces `step`.
+fn killed_at(step: &str) -> String {
+    format!(
+        "rm -f log && mkfifo log && {{ {} --yes 2>log & }} && grep -q {step} log && kill -9 $! && ! wait $!",
+        Procedure::read("relocate").script()
+    )
+}
+
 fn assert_moved(machine: &Machine, jobs: &Jobs) {
     assert_contains(&machine.run("trellis group list"), "tenant-a*  →  1\n");
     jobs.take_once(machine);
@@ -52,26 +60,19 @@ fn a_tenant_moves_through_another_shard_after_interruptions() {
         assert_contains(&plan, "would move 6 jobs");
         jobs.assert_kept(&first);
 
-        // The command is killed as soon as it announces the step.
-        let interrupt = |step: &str| {
-            second.run(&format!(
-                "rm -f log && mkfifo log && {{ {} --yes 2>log & }} && grep -q {step} log && kill -9 $! && ! wait $!",
-                relocate.script()
-            ));
-        };
         println!("# a move that waits for a running job is aborted");
         first.run(
             "trellis queues create tenant-a.busy >&2 && trellis queues send tenant-a.busy 1 >&2 && \
              trellis queues pull tenant-a.busy --timeout 1h >pulled",
         );
-        interrupt("pausing");
+        second.run(&killed_at("pausing"));
         assert_contains(&second.run(abort.script()), "aborted");
         second.run_refused(abort.script(), "no move to abort");
         jobs.assert_kept(&first);
         first.run("trellis queues ack tenant-a.busy $(cut -d ' ' -f 1 pulled)");
 
         println!("# a move that has deleted the jobs can only be finished");
-        interrupt("reassigning");
+        second.run(&killed_at("reassigning"));
         second.run_refused(abort.script(), "cannot be aborted");
         assert_contains(&second.run(relocate.script()), "the move has finished");
         assert_contains(&second.run(relocate.script()), "already finished");
@@ -88,6 +89,32 @@ fn a_tenant_moves_as_printed() {
         first.repeat(Procedure::read("relocate-dry-run").script());
         first.run_confirming(Procedure::read("relocate").script());
         assert_moved(&second, &jobs);
+    });
+}
+
+#[test]
+fn the_copy_of_an_abandoned_move_is_imported_by_hand() {
+    let test = "moving::the_copy_of_an_abandoned_move_is_imported_by_hand";
+    with_machines(test, || {
+        let [first, second] = two_shards();
+        let jobs = put_jobs(&first);
+        first.repeat(Procedure::read("relocate-dry-run").script());
+        first.run(&killed_at("reassigning"));
+        first.repeat("! trellis group list | grep 'being placed'");
+        second.lose_disk();
+        let [_third] = cluster([3]);
+        first.repeat("trellis group replace 1 10.0.0.3:11301 --empty");
+        first.run_refused(Procedure::read("relocate").script(), "was replaced");
+        first.repeat("trellis queues list --json | jq -e '.silent_groups == null'");
+        let steps = Procedure::read("relocate-by-hand")
+            .with("FILE", "move-tenant-a/copy-1-of-shard-0.trellis")
+            .with("HOST", &first.host())
+            .with("QUEUE", "tenant-a.mail --tube tenant-a.bills");
+        // Repeating the import adds nothing.
+        for step in ["queues set", "import", "queues set", "import", "resume"] {
+            first.run(&steps.command(step));
+        }
+        jobs.take_once(&first);
     });
 }
 
