@@ -42,11 +42,10 @@ pub(super) fn install_for_all_users(nodes: &mut Nodes, binary: &Path) -> TempDir
     for word in String::from_utf8_lossy(&output.stdout).split_whitespace() {
         let is_system_library = word.starts_with("/lib") || word.starts_with("/usr/");
         if word.starts_with('/') && !is_system_library {
-            libraries.push(
-                link_or_copy(Path::new(word), dir.path())
-                    .display()
-                    .to_string(),
-            );
+            let copy = link_or_copy(Path::new(word), dir.path());
+            let stand_in = copy.with_extension("stand-in");
+            write_empty_library(&stand_in, word);
+            libraries.extend([copy, stand_in].map(|path| path.display().to_string()));
         }
     }
     for node in &mut nodes.nodes {
@@ -56,6 +55,17 @@ pub(super) fn install_for_all_users(nodes: &mut Nodes, binary: &Path) -> TempDir
             .push(("LD_PRELOAD".to_owned(), libraries.join(":")));
     }
     dir
+}
+
+/// The loader does not look for a library if a preloaded one has that name as its soname. The copy
+/// of RocksDB has the symbols, but no soname.
+fn write_empty_library(path: &Path, soname: &str) {
+    let compiled = Command::new("cc")
+        .args(["-shared", "-x", "c", "/dev/null", "-o"])
+        .arg(path)
+        .arg(format!("-Wl,-soname,{soname}"))
+        .status();
+    assert!(compiled.expect("cc starts").success());
 }
 
 fn link_or_copy(file: &Path, dir: &Path) -> PathBuf {
