@@ -57,12 +57,15 @@ def scaled(release: Release) -> None:
 
 
 def larger_volumes(release: Release) -> None:
-    """Refused while a node is away. Then interrupted, repeated, and run once more. No pod restarts."""
+    """While a node is away, as with a full disk, only the claims grow. Then interrupted, repeated, and run once more. No pod restarts."""
     enlarge = procedure("k8s-larger-volumes")
     with open_terminal(release) as terminal:
         with release.kept_down("trellis-2"):
             terminal.expect_refusal("trellis-2", enlarge)
             release.kubectl("get", "statefulset/trellis")
+            for pod in release.pods():
+                size = release.kubectl("get", f"pvc/data-{pod}", "--output=jsonpath={.spec.resources.requests.storage}")
+                expect(size == "50Gi", f"the claim of {pod} requests {size}")
         release.wait_rollout()
         pods = {name: pod["metadata"]["uid"] for name, pod in release.pods().items()}
         volumes = release.volumes()
@@ -71,9 +74,7 @@ def larger_volumes(release: Release) -> None:
             terminal.run(script)
     release.wait_rollout()
     expect({name: pod["metadata"]["uid"] for name, pod in release.pods().items()} == pods, "a pod was replaced")
-    for pod in pods:
-        volumes[f"data-{pod}"]["size"] = "50Gi"
-    expect(release.volumes() == volumes, f"the volumes are {release.volumes()} instead of {volumes}")
+    expect(release.volumes() == volumes, "a volume was replaced")
 
 
 def tls_under_load(release: Release) -> None:

@@ -86,14 +86,11 @@ class Release:
         listed = self.kubectl("get", "pods", f"{SERVERS},app.kubernetes.io/instance={self.name}", "--output=json")
         return {pod["metadata"]["name"]: pod for pod in json.loads(listed)["items"]}
 
-    def volumes(self) -> dict[str, Json]:
-        """The UID and size of each node's claim, unless it is being deleted."""
+    def volumes(self) -> dict[str, str]:
+        """The UID of each node's claim, unless it is being deleted."""
         listed = self.kubectl("get", "pvc", f"{SERVERS},app.kubernetes.io/instance={self.name}", "--output=json")
-        return {
-            claim["metadata"]["name"]: {"uid": claim["metadata"]["uid"], "size": claim["spec"]["resources"]["requests"]["storage"]}
-            for claim in json.loads(listed)["items"]
-            if "deletionTimestamp" not in claim["metadata"]
-        }
+        claims = [claim["metadata"] for claim in json.loads(listed)["items"]]
+        return {claim["name"]: claim["uid"] for claim in claims if "deletionTimestamp" not in claim}
 
     def ready(self) -> list[str]:
         return sorted(name for name, pod in self.pods().items() if is_ready(pod))
