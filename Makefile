@@ -206,7 +206,8 @@ check-scripts:
 	@. tests/scripts/cache.sh; actionlint
 	@shellcheck --external-sources --severity=warning deploy/package.sh deploy/notices.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh \
 		tests/scripts/packages.sh tests/scripts/server.sh tests/scripts/target.sh tests/scripts/clippy.sh \
-		tests/folders/level-*.sh tests/logs/record.sh deploy/php/archive.sh tests/clients/php/recipes/*.sh
+		tests/folders/level-*.sh tests/logs/record.sh deploy/php/archive.sh tests/clients/php/recipes/*.sh \
+		tests/e2e/compat/examples/procedures/*.sh tests/e2e/compat/examples/procedures/stand-ins/*
 	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/clients/python/refusals tests/memory tests/openapi tests/site tests/sqs tests/tolerance; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
 		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done

@@ -20,7 +20,7 @@ use super::{decode_batch, decode_leader_command};
 const RELEASED_LEVEL: u32 = 7;
 
 // At most one level is unreleased, so raising the level twice requires a new log.
-const _: () = assert!(FEATURE_LEVEL - RELEASED_LEVEL <= 1);
+const _: () = assert!(FEATURE_LEVEL <= RELEASED_LEVEL + 1);
 
 fn frame(log: &mut Bytes) -> Bytes {
     let length = log.get_u16();
