@@ -131,7 +131,13 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
     assert_eq!(mode & 0o777, 0o600);
     let (code, output) = trellis(&nodes, &["backup", "save", &file]);
     assert!(code == 1 && output.contains("--force"), "{output}");
-    let verified = trellis_json(&nodes, &["backup", "verify", &file]);
+    let mut verified = trellis_json(&nodes, &["backup", "verify", &file]);
+    // `info` does not read the routing table, which names the other shards.
+    let other_groups = verified
+        .as_object_mut()
+        .expect("an object")
+        .remove("other_groups");
+    assert_eq!(other_groups, Some(serde_json::json!([])));
     let described = trellis_json(&nodes, &["backup", "info", &file]);
     assert_eq!(verified, described);
     assert_eq!(verified["digest"], saved["digest"]);

@@ -26,7 +26,7 @@ const TOUCHES_NEITHER: &[(&str, &str)] = &[
     ),
     (
         "tubes",
-        "list stats peek put kick pause resume convert place unplace jobs clear",
+        "list stats peek put kick pause resume convert place relocate unplace jobs clear",
     ),
     ("webhooks", "set list remove rotate-secret"),
     ("schedules", "create list pause resume run remove"),

@@ -171,6 +171,13 @@ fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>, stage
         if routes.contains("GET /queues/{queue}/failed-jobs/causes") {
             client.check_failed_jobs();
         }
+        // This route came with release 0.6.0.
+        if routes.contains("POST /queues/{queue}/convert") {
+            assert_eq!(
+                client.call("POST /queues/{queue}/convert")["converted"],
+                false
+            );
+        }
         client.check_tokens();
         client.check_deletion();
         // This check runs last, because release 0.1.0 keeps taking messages briefly after a webhook

@@ -5,14 +5,15 @@ mod faults;
 use std::{
     fs,
     io::{BufRead as _, BufReader},
+    net::SocketAddr,
 };
 
 use serde_json::{Value, json};
 use trellis_testkit::{
     Client, Release,
-    process::{Cluster, temporary_dir},
+    process::{Cluster, Nodes, temporary_dir},
     receiver::{Reaction, Receiver},
-    user::text,
+    user::{text, user_at},
     wait_until,
 };
 use trellis_types::TubeName;
@@ -254,19 +255,37 @@ fn a_token_that_cannot_place_tubes_is_refused_before_any_change() {
             operator.path(name).display().to_string()
         });
     let access = operator.path("access.toml").display().to_string();
-    let shell = two_shards_with(&[
-        ("TRELLIS_ADMIN_AUTH", "all"),
-        ("TRELLIS_ADMIN_ACCESS", &access),
-        // `trellis local` connects the shards with this token.
-        ("TRELLIS_TOKEN_FILE", &full),
-    ]);
-    shell.ok("tubes put a.mail 1");
-    shell
-        .run(&format!("{MOVE} --yes --token-file {partial}"), "")
+    let mut shards = [0, 1].map(|number| {
+        let mut shard = Nodes::prepare(1, &binary());
+        let launch = shard.launch(0);
+        launch.name = format!("trellis-{number}");
+        let api = SocketAddr::new(launch.clients.ip(), launch.clients.port() + 3);
+        launch.variables = vec![
+            ("TRELLIS_API_LISTEN".into(), api.to_string()),
+            ("TRELLIS_ADMIN_AUTH".into(), "all".into()),
+            ("TRELLIS_ADMIN_ACCESS".into(), access.clone()),
+        ];
+        shard.start_all();
+        (shard, api)
+    });
+    let peers = shards[1].0.launch(0).peers;
+    let (first, api) = &shards[0];
+    let admin = format!("--addr {}", first.admin_address(0));
+    operator.ok(&format!("group add {peers} {admin} --token-file {full}"));
+    operator.ok(&format!("tubes put a.mail 1 --api {api}"));
+    let line = format!("{MOVE} --yes {admin} --api {api} --token-file");
+    wait_until("a plan", || {
+        let outcome = operator.run(&format!("{line} {full} --dry-run"), "");
+        (outcome.code == Some(0)).then_some(()).ok_or(outcome)
+    });
+
+    operator
+        .run(&format!("{line} {partial}"), "")
         .expect_exit(1, "nothing was changed: cannot reassign tubes");
-    assert_eq!(shell.get("a.mail")["managed"], false);
-    shell.ok(&format!("{MOVE} --yes --token-file {full}"));
-    assert_eq!(bodies(&shell, "a.mail"), [1]);
+    let queue = || user_at(*api).expect_ok("GET", "/queues/a.mail", Value::Null);
+    assert_eq!(queue()["managed"], false);
+    operator.prints(&format!("{line} {full}"), "the move has finished");
+    assert_eq!(queue()["ready"], 1);
 }
 
 #[test]

@@ -25,13 +25,14 @@ use trellis_testkit::{
 };
 
 /// Fields that depend on the time, on connections, or on what the running process has measured.
-const VOLATILE: [&str; 20] = [
+const VOLATILE: [&str; 21] = [
     "started_at",
     "complete_since",
     "summary",
     "wait",
     "run",
     "sent_at",
+    "last_seen_at",
     "at",
     "ready_in_ms",
     "age_s",
