@@ -24,7 +24,7 @@ use crate::{
 const CLOCK_DIFFERENCE_MAX_S: u64 = 10;
 
 /// The part of a backup that belongs to the move.
-pub(super) struct Copy {
+pub(super) struct JobCopy {
     pub(super) queues: BTreeSet<TubeName>,
     pub(super) content: FileSource,
 }
@@ -52,7 +52,7 @@ impl SavedQueue {
     }
 }
 
-impl Copy {
+impl JobCopy {
     /// Reads `file` back from the disk, which verifies every checksum.
     pub(super) fn read(
         directory: &Directory,
@@ -130,10 +130,10 @@ impl Copy {
 }
 
 /// Reads and verifies the copies that the state lists.
-pub(super) fn load_recorded(directory: &Directory) -> Result<Vec<Copy>, Failure> {
+pub(super) fn load_recorded(directory: &Directory) -> Result<Vec<JobCopy>, Failure> {
     let mut copies = Vec::new();
     for record in &directory.state.copies {
-        let copy = Copy::read(directory, &record.file, record.queues.clone())?;
+        let copy = JobCopy::read(directory, &record.file, record.queues.clone())?;
         if !copy.is_at_rest() || copy.content.jobs.len() as u64 != record.jobs {
             let reason = format!("{} is not the copy that this move has taken", record.file);
             return Err(Failure::new(Exit::Damaged, reason));
@@ -146,7 +146,7 @@ pub(super) fn load_recorded(directory: &Directory) -> Result<Vec<Copy>, Failure>
 /// Returns each queue as its oldest copy has it. A later copy can have the same name with the
 /// defaults of a conversion, if the queue was deleted and the placement then failed.
 pub(super) fn saved_queues<'a>(
-    copies: impl IntoIterator<Item = &'a Copy>,
+    copies: impl IntoIterator<Item = &'a JobCopy>,
 ) -> Result<BTreeMap<TubeName, SavedQueue>, Failure> {
     let mut saved = BTreeMap::new();
     for copy in copies {

@@ -26,7 +26,7 @@ use trellis_cli::{
 use trellis_types::{GroupId, JobId, TubeName, limits::BULK_MESSAGES_MAX};
 
 use super::{
-    copies::Copy,
+    copies::JobCopy,
     plan::job_total,
     reassignment::{Owners, Reassignment},
     remote::{Remote, change_each, temporary},
@@ -53,7 +53,7 @@ pub(super) struct Source<'a> {
     pub(super) reassignment: &'a Reassignment,
     pub(super) directory: &'a mut Directory,
     /// The recorded copies, oldest first.
-    pub(super) copies: &'a mut Vec<Copy>,
+    pub(super) copies: &'a mut Vec<JobCopy>,
 }
 
 impl Source<'_> {
@@ -210,7 +210,7 @@ impl Source<'_> {
         shard: GroupId,
         file: &str,
         queues: BTreeSet<TubeName>,
-    ) -> Result<Copy, Failure> {
+    ) -> Result<JobCopy, Failure> {
         let path = self.directory.path().join(file);
         notice(&format!("copying shard {shard} to {}", path.display()));
         let started_ms = utc::now_ms();
@@ -221,7 +221,7 @@ impl Source<'_> {
                 result => Ok(result?),
             })?;
         let finished_ms = utc::now_ms();
-        let copy = Copy::read(self.directory, file, queues)?;
+        let copy = JobCopy::read(self.directory, file, queues)?;
         copy.check_taken_between(started_ms, finished_ms)?;
         Ok(copy)
     }

@@ -17,7 +17,7 @@ use trellis_cli::{
 use trellis_types::{JobId, TubeName};
 
 use super::{
-    copies::{Copy, SavedQueue, saved_queues},
+    copies::{JobCopy, SavedQueue, saved_queues},
     remote::{Remote, change_each},
     source::restore_original,
     state::{Directory, Stage, State},
@@ -39,7 +39,7 @@ type Queues = BTreeMap<TubeName, SavedQueue>;
 pub(super) fn fill(
     remote: &Remote,
     directory: &mut Directory,
-    mut copies: Vec<Copy>,
+    mut copies: Vec<JobCopy>,
 ) -> Result<(), Failure> {
     let queues = recreated_queues(&copies, &directory.state)?;
     if directory.state.stage == Stage::Creating {
@@ -77,7 +77,7 @@ pub(super) fn fill(
 }
 
 /// Returns the queues of the copies, as they were before the move.
-fn recreated_queues(copies: &[Copy], state: &State) -> Result<Queues, Failure> {
+fn recreated_queues(copies: &[JobCopy], state: &State) -> Result<Queues, Failure> {
     let mut queues = saved_queues(copies)?;
     for (name, queue) in &mut queues {
         let original = state.originals.get(name).ok_or_else(|| {
@@ -129,7 +129,7 @@ fn dead_letter_depth(queues: &Queues, name: &TubeName) -> usize {
 }
 
 /// A job is in several copies if it changed its queue before it was deleted, as a dead letter does.
-fn keep_first_occurrences(copies: &mut [Copy]) {
+fn keep_first_occurrences(copies: &mut [JobCopy]) {
     let mut seen = BTreeSet::<JobId>::new();
     for copy in copies {
         copy.content.jobs.retain(|job| seen.insert(job.header.job));
@@ -140,7 +140,7 @@ fn import_jobs(
     remote: &Remote,
     copier: &mut Copier,
     queues: &Queues,
-    copies: &mut [Copy],
+    copies: &mut [JobCopy],
 ) -> Result<(), Failure> {
     copier.progress_file.record_unconfirmed_as_duplicates()?;
     let all_jobs = copies.iter().flat_map(|copy| &copy.content.jobs);
@@ -235,7 +235,7 @@ struct Counts {
 fn count<'a>(
     progress_file: &ProgressFile,
     queues: &'a Queues,
-    copies: &'a [Copy],
+    copies: &'a [JobCopy],
 ) -> BTreeMap<&'a TubeName, Counts> {
     let mut counts: BTreeMap<_, _> = queues
         .keys()
@@ -255,7 +255,7 @@ fn check_arrival(
     remote: &Remote,
     progress_file: &ProgressFile,
     queues: &Queues,
-    copies: &[Copy],
+    copies: &[JobCopy],
 ) -> Result<(), Failure> {
     let counts = count(progress_file, queues, copies);
     change_each(queues.keys(), |name| {
@@ -281,7 +281,7 @@ fn check_arrival(
     })
 }
 
-fn print_counts(progress_file: &ProgressFile, queues: &Queues, copies: &[Copy]) {
+fn print_counts(progress_file: &ProgressFile, queues: &Queues, copies: &[JobCopy]) {
     let row = |name: &str, counts: Counts| {
         [
             name.to_owned(),
