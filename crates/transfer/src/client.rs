@@ -45,7 +45,7 @@ pub(crate) struct BeanstalkClient {
 #[derive(Debug)]
 pub(crate) struct ServerError {
     message: String,
-    /// Whether the server refused a command for lack of permission, so that a retry cannot help.
+    /// Whether a retry cannot help, because a permission is missing or a job does not fit.
     pub is_refusal: bool,
 }
 
@@ -54,6 +54,14 @@ impl ServerError {
         Self {
             message,
             is_refusal: false,
+        }
+    }
+
+    /// Creates an error that ends the import without a retry.
+    pub(crate) fn refused(message: String) -> Self {
+        Self {
+            message,
+            is_refusal: true,
         }
     }
 
@@ -269,6 +277,18 @@ impl BeanstalkClient {
     /// Returns whether the server is a Trellis node.
     pub(crate) fn is_trellis(&mut self) -> Result<bool, ServerError> {
         Ok(self.stats()?.contains_key("trellis-members"))
+    }
+
+    /// Fails if the server is in drain mode, in which it rejects every put.
+    pub(crate) fn check_not_draining(&mut self) -> Result<(), ServerError> {
+        if self
+            .stats()?
+            .get("draining")
+            .is_some_and(|mode| mode == "true")
+        {
+            return Err(self.error(&"the server is draining and accepts no jobs"));
+        }
+        Ok(())
     }
 
     /// Returns whether the server has certainly never had a job. beanstalkd forgets its count at a

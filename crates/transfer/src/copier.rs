@@ -26,7 +26,7 @@ use trellis_cli::{
 
 use crate::{
     client::ServerError,
-    job::Job,
+    job::{Job, check_size},
     progress::Progress,
     progress_file::ProgressFile,
     report::{Report, duration_text, with_commas},
@@ -100,29 +100,24 @@ impl Copier {
     /// moves in the progress file.
     ///
     /// If some jobs were not copied, the error is returned as `Ok(Some(_))`, so that the caller can
-    /// first complete the others.
+    /// first complete the others. It ignores an interrupt, because the jobs may be reserved.
     pub(crate) fn copy(
         &mut self,
         target: &mut Target,
         jobs: &[Job],
     ) -> Result<Option<ServerError>, CopyError> {
-        self.check_interrupted()?;
-        let too_long = |job: &&Job| job.body.len() as u64 > target.body_bytes_max;
-        if let Some(job) = jobs.iter().find(too_long) {
-            let reason = format!(
-                "job {} of {} has {} bytes, but the target accepts only {}: raise body_bytes_max on all target \
-                 nodes (beanstalkd: -z) and run the import again",
-                job.id,
-                job.tube,
-                with_commas(job.body.len() as u64),
-                with_commas(target.body_bytes_max)
-            );
-            return Err(Failure::new(Exit::Failed, reason).into());
+        let mut fitting = Vec::with_capacity(jobs.len());
+        let mut size_error = None;
+        for job in jobs {
+            match check_size(job.id, &job.tube, &job.body, target.body_bytes_max) {
+                Ok(()) => fitting.push(job.clone()),
+                Err(error) => size_error = size_error.or(Some(error)),
+            }
         }
-        self.progress_file.begin_batch(jobs)?;
-        let (outcomes, error) = target.put(jobs);
+        self.progress_file.begin_batch(&fitting)?;
+        let (outcomes, put_error) = target.put(&fitting);
         let (mut copied, mut to_bury) = (Vec::new(), Vec::new());
-        for (job, outcome) in jobs.iter().zip(outcomes) {
+        for (job, outcome) in fitting.iter().zip(outcomes) {
             match outcome {
                 PutOutcome::Inserted(new_id) => {
                     copied.push((job.id, new_id));
@@ -139,7 +134,7 @@ impl Copier {
         self.progress_file.record_copied(&copied)?;
         self.progress_file.clear_unconfirmed();
         target.bury(&to_bury)?;
-        Ok(error)
+        Ok(put_error.or(size_error))
     }
 
     /// Copies the messages of one queue through the HTTP import route. `messages[i]` is the request

@@ -60,6 +60,15 @@ impl<'a> Endpoint<'a> {
     }
 
     fn open(self, address: &str, timeout: Duration) -> io::Result<Connection> {
+        // `unix:11300` means port 11300 of a host named `unix`.
+        if let Some(path) = address.strip_prefix("unix:")
+            && path.parse::<u16>().is_err()
+        {
+            return Err(io::Error::other(
+                "an import cannot connect to a Unix socket. Use HOST:PORT, or stop the old server \
+                 and import its jobs with --binlog DIR",
+            ));
+        }
         // `tls:11300` has no second colon, so it means port 11300 of a host named `tls`.
         let tls_target = address
             .strip_prefix("tls:")

@@ -29,7 +29,7 @@ use crate::{
     endpoint::Endpoint,
     job::Job,
     progress_file::ProgressFile,
-    report::job_count_text,
+    report::{Verdict, job_count_text, print_dry_run, refusal_text},
     resume,
     sink::{
         api,
@@ -47,7 +47,7 @@ use crate::{
 };
 
 /// Checks the import against the target, asks the user to accept any losses, and then runs it. A
-/// dry run only prints a summary.
+/// dry run makes the same checks, and then only prints a summary.
 pub(crate) fn import(
     args: &ImportArgs,
     path: &Path,
@@ -76,23 +76,16 @@ pub(crate) fn import(
     let empty_queues = empty_queues(&source, &args.tubes);
     let skipped = resume::skip_copied_jobs(&mut source, &earlier_runs)?;
     let dry_run = args.confirm.dry_run;
-    let target_warning = if dry_run && skipped > 0 {
-        resume::target_warning(args)
-    } else {
-        None
-    };
     let has_queues = !args.jobs_only && source.managed.selected(&args.tubes).next().is_some();
-    if args.out.is_some() || (dry_run && !has_queues) {
-        let mut lost = source.losses_as_plain_jobs(&args.tubes);
-        lost.extend(target_warning);
-        accept_loss(&lost, &args.confirm)?;
-        match &args.out {
-            Some(out) if !dry_run => to_backup::write(&mut source, out, &lost, args.json)?,
-            _ => print_dry_run_summary(&source, &lost, args.json),
-        }
-        return damage_result();
+    if let Some(out) = &args.out {
+        return import_into_backup(args, &mut source, out).and_then(|()| damage_result());
     }
-    if dry_run && !empty_queues.is_empty() {
+    let mut lost = if has_queues {
+        Vec::new()
+    } else {
+        source.losses_as_plain_jobs(&args.tubes)
+    };
+    if dry_run && has_queues && !empty_queues.is_empty() {
         notice(&format!(
             "the backup also has empty queues: {}",
             empty_queues.join(", ")
@@ -101,50 +94,51 @@ pub(crate) fn import(
     let to = Endpoint::new(&args.to, args);
     let mut target = match Target::connect(to) {
         Ok(target) => target,
-        Err(lost) if dry_run => {
-            notice(&format!("the target was not checked: {lost}"));
-            print_dry_run_summary(&source, &[], args.json);
+        Err(error) if dry_run => {
+            print_dry_run_summary(args, &source, &lost, Verdict::Unchecked(&error))?;
             return damage_result();
         }
-        Err(lost) => return Err(Failure::new(Exit::Unreachable, lost.to_string())),
+        Err(error) => return Err(Failure::new(Exit::Unreachable, error.to_string())),
     };
-    if skipped > 0 && !dry_run {
-        resume::check_target(&mut target, &args.to)?;
-    }
-    let (restore, mut lost) = if has_queues {
-        match plan_restore(args, &source, &mut target, &earlier_runs) {
-            // A dry run lists the backup even if the target would reject it. Scripts rely on that.
-            Err(failure) if dry_run => (
-                None,
-                vec![format!("the import would be refused: {}", failure.message)],
-            ),
-            planned => planned.map_err(|failure| failure.context("nothing was imported"))?,
+    let mut plan = || {
+        if skipped > 0 {
+            resume::check_target(&mut target, &args.to)?;
         }
-    } else {
-        (None, source.losses_as_plain_jobs(&args.tubes))
+        if !has_queues {
+            return Ok((None, Vec::new()));
+        }
+        plan_restore(args, &source, &mut target, &earlier_runs)
+            .map_err(|failure| failure.context("nothing was imported"))
     };
-    lost.extend(target_warning);
+    let (restore, queue_losses) = match plan() {
+        // These refusals leave a dry run's exit code at 0. Scripts that list a backup rely on that.
+        Err(failure) if dry_run => {
+            notice(&format!("warning: {}", refusal_text(&failure)));
+            print_dry_run_summary(args, &source, &lost, Verdict::Refused(&failure))?;
+            return damage_result();
+        }
+        planned => planned?,
+    };
+    lost.extend(queue_losses);
     drop(earlier_runs);
     let is_plain = |job: &&LoggedJob<BodyPosition>| {
         !restore
             .as_ref()
             .is_some_and(|restore_plan| restore_plan.uses_api(job))
     };
-    check_plain_jobs(
-        &source.jobs.iter().filter(is_plain).collect::<Vec<_>>(),
-        &target,
-        &args.to,
-    )?;
-    accept_loss(&lost, &args.confirm)?;
+    let plain_jobs: Vec<_> = source.jobs.iter().filter(is_plain).collect();
+    let checks = check_target(&plain_jobs, &mut target, &args.to);
+    drop(plain_jobs);
     if dry_run {
-        print_dry_run_summary(&source, &lost, args.json);
-        return damage_result();
+        let checks = checks.map_err(ServerError::into_failure);
+        print_dry_run_summary(args, &source, &lost, Verdict::of(&checks))?;
+        return checks.and_then(|()| damage_result());
     }
-
-    let interruption = match check_rights(source.jobs.iter().filter(is_plain), &mut target) {
+    let interruption = match checks {
         Err(error) if error.is_refusal => return Err(error.into_failure()),
         result => result.err(),
     };
+    accept_loss(&lost, &args.confirm)?;
     let progress_file = ProgressFile::open(args.progress.as_deref(), &description, true)?;
     let FileSource {
         jobs: mut all_jobs,
@@ -182,6 +176,22 @@ pub(crate) fn import(
         );
     }
     copier.print_report(result.and_then(|()| damage_result()), args.json)
+}
+
+/// Runs `trellis import --out`.
+fn import_into_backup(
+    args: &ImportArgs,
+    source: &mut FileSource,
+    out: &Path,
+) -> Result<(), Failure> {
+    let lost = source.losses_as_plain_jobs(&args.tubes);
+    if args.confirm.dry_run {
+        let checks = to_backup::create_target(source, out).map(drop);
+        print_dry_run_summary(args, source, &lost, Verdict::of(&checks))?;
+        return checks;
+    }
+    accept_loss(&lost, &args.confirm)?;
+    to_backup::write(source, out, &lost, args.json)
 }
 
 /// Plans the restore of the managed queues, and lists what will be lost. If the target has no
@@ -225,13 +235,16 @@ fn plan_restore(
     Ok((Some(restore), losses))
 }
 
-/// Checks, before the first put, that the target accepts the size of every job and can bury those
-/// that need it.
-fn check_plain_jobs(
+/// Checks, before the first put, that the target accepts the size of every job, can bury those
+/// that need it, and lets the import put them.
+fn check_target(
     plain_jobs: &[&LoggedJob<BodyPosition>],
-    target: &Target,
+    target: &mut Target,
     to: &str,
-) -> Result<(), Failure> {
+) -> Result<(), ServerError> {
+    if plain_jobs.is_empty() {
+        return Ok(());
+    }
     let longest = plain_jobs
         .iter()
         .map(|job| u64::from(job.header.body_bytes))
@@ -251,7 +264,7 @@ fn check_plain_jobs(
             target.body_bytes_max,
             longest.unwrap_or(0)
         );
-        return Err(Failure::new(Exit::Failed, reason));
+        return Err(ServerError::refused(reason));
     }
     let buried = count_by_state(plain_jobs.iter().copied()).buried;
     if buried > 0 && !target.supports_bury {
@@ -259,23 +272,16 @@ fn check_plain_jobs(
             "{to} does not support reserve-job, which is required to bury {}. Nothing was imported",
             job_count_text(buried)
         );
-        return Err(Failure::new(Exit::Failed, reason));
+        return Err(ServerError::refused(reason));
     }
-    Ok(())
-}
-
-/// Checks the rights on the jobs' tubes before the first put.
-fn check_rights<'a>(
-    jobs: impl Iterator<Item = &'a LoggedJob<BodyPosition>>,
-    target: &mut Target,
-) -> Result<(), ServerError> {
     let mut tubes = BTreeMap::<_, bool>::new();
-    for job in jobs {
+    for job in plain_jobs {
         *tubes.entry(&job.tube).or_default() |= job.header.state == State::Buried;
     }
-    tubes
-        .into_iter()
-        .try_for_each(|(tube, has_buried)| target.check_rights(tube, has_buried))
+    for (tube, has_buried) in tubes {
+        target.check_rights(tube, has_buried)?;
+    }
+    target.client.check_not_draining()
 }
 
 struct FileImport<'a> {
@@ -368,6 +374,7 @@ impl FileImport<'_> {
             let batch = MessageBatch::read(logged, &mut self.bodies, &self.managed)?;
             return batch.import(&restore.api, self.copier, &mut self.delays);
         }
+        self.copier.check_interrupted()?;
         let batch = logged.iter().map(|job| load_job(&mut self.bodies, job));
         let batch = batch.collect::<Result<_, _>>()?;
         self.put_all(batch)
@@ -408,8 +415,8 @@ impl FileImport<'_> {
         if !batch.is_empty()
             && let Some(error) = self.copier.copy(&mut self.target, batch)?
         {
-            // After a permission error, the refused jobs are certainly not in the target. Mark the
-            // batch as complete, so that the next run does not report them as possible duplicates.
+            // The refused jobs are certainly not in the target. Mark the batch as complete, so that
+            // the next run does not report them as possible duplicates.
             if error.is_refusal {
                 self.copier.progress_file.end_batch()?;
             }
@@ -430,16 +437,19 @@ fn empty_queues(source: &FileSource, tubes: &[TubeName]) -> Vec<String> {
     empty.into_iter().map(TubeName::to_string).collect()
 }
 
-/// Prints the jobs that the import would copy, by tube.
-fn print_dry_run_summary(source: &FileSource, losses: &[String], as_json: bool) {
+/// Prints the losses, and the jobs that the import would copy, by tube.
+fn print_dry_run_summary(
+    args: &ImportArgs,
+    source: &FileSource,
+    losses: &[String],
+    verdict: Verdict<'_>,
+) -> Result<(), Failure> {
+    accept_loss(losses, &args.confirm)?;
     let mut tubes = BTreeMap::<TubeName, JobCounts>::new();
     for job in &source.jobs {
         *tubes.entry(job.tube.clone()).or_default() += count_by_state([job].into_iter());
     }
-    crate::report::print_dry_run(
-        tubes.into_iter().collect(),
-        &source.damages,
-        losses,
-        as_json,
-    );
+    let tubes = tubes.into_iter().collect();
+    print_dry_run(tubes, &source.damages, losses, verdict, args.json);
+    Ok(())
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 
-use crate::client::{JobStats, State};
+use crate::client::{JobStats, ServerError, State};
 
 /// A job that was read from the source, to be put into the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +31,23 @@ impl Job {
             body,
         }
     }
+}
+
+/// Fails if a job's body exceeds `bytes_max`, the size limit of the target.
+pub(crate) fn check_size(
+    job: JobId,
+    tube: &TubeName,
+    body: &[u8],
+    bytes_max: u64,
+) -> Result<(), ServerError> {
+    let bytes = body.len() as u64;
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    Err(ServerError::refused(format!(
+        "job {job} of {tube} has {bytes} bytes, but the target accepts only {bytes_max}: raise body_bytes_max on \
+         all target nodes (beanstalkd: -z) and run the import again"
+    )))
 }
 
 /// A job that was copied to the target, and whose original may still be in the source.

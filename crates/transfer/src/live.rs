@@ -5,7 +5,11 @@
 //! paused tubes, are only peeked, because a reserved job would become ready if this process died.
 //! If the delete finds that someone else has taken the original, the copy is deleted instead. If
 //! that fails too, the job is reported as a possible duplicate.
+//!
+//! The source counts each reserve as an attempt, and a worker may fail a job that has used up its
+//! attempts. The import therefore gives a reserved job back only if it cannot move it at all.
 
+mod checks;
 mod queue_risks;
 
 use std::{
@@ -21,7 +25,7 @@ use trellis_cli::{
     exit::{Exit, Failure},
     output::notice,
 };
-use trellis_types::{JobId, Seconds, TubeName};
+use trellis_types::{JobId, Seconds, TubeName, limits::IMPORT_JOBS_IN_FLIGHT_MAX};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::{
@@ -31,7 +35,7 @@ use crate::{
     endpoint::Endpoint,
     job::{Job, PendingMove},
     progress_file::ProgressFile,
-    report::{job_count_text, print_dry_run},
+    report::{Verdict, job_count_text, print_dry_run},
     sink::server::Target,
     source::server::{JobCounts, Source, SourceTube},
 };
@@ -39,27 +43,17 @@ use crate::{
 /// The interval at which the import checks whether workers have finished their reserved jobs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Warns and returns true unless the source is known to list all its tubes. The probe has its own
-/// connection, so that its failure does not stop the import.
-fn warn_of_hidden_tubes(from: Endpoint<'_>) -> bool {
-    let is_restricted =
-        Source::connect(from).and_then(|mut source| source.client.is_restricted(""));
-    let warning = match is_restricted {
-        Ok(false) => return false,
-        Ok(true) => format!("{from} lists only the tubes on which the import has a permission"),
-        Err(error) => format!("cannot check whether {from} lists all its tubes: {error}"),
-    };
-    notice(&warning);
-    true
-}
-
 /// Runs `trellis import --from`.
 pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     let from = Endpoint::new(from, args);
     let mut source = Source::connect(from).map_err(ServerError::into_failure)?;
-    let mut target =
-        Target::connect(Endpoint::new(&args.to, args)).map_err(ServerError::into_failure)?;
-    if is_same_server(&mut source, &mut target).map_err(ServerError::into_failure)? {
+    let mut target = match Target::connect(Endpoint::new(&args.to, args)) {
+        Err(error) if !args.confirm.dry_run => return Err(error.into_failure()),
+        connected => connected,
+    };
+    if let Ok(target) = &mut target
+        && checks::is_same_server(&mut source, target).map_err(ServerError::into_failure)?
+    {
         let reason = format!("{from} and {} are the same server or cluster", args.to);
         return Err(Failure::new(Exit::Usage, reason));
     }
@@ -71,9 +65,11 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
             notice(&format!("{from} has no tube {name}"));
         }
     }
-    let omits_tubes = !args.tubes.is_empty() || warn_of_hidden_tubes(from);
-    let mut warnings =
-        find_risks(&mut source, &target, &args.to).map_err(ServerError::into_failure)?;
+    let omits_tubes = !args.tubes.is_empty() || checks::warn_of_hidden_tubes(from);
+    let mut warnings = match &target {
+        Ok(target) => checks::find_risks(&mut source, target, &args.to),
+        Err(_) => Vec::new(),
+    };
     for warning in &warnings {
         notice(warning);
     }
@@ -81,12 +77,12 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
         .map_err(ServerError::into_failure)?;
     accept_loss(&queue_warnings, &args.confirm)?;
     warnings.extend(queue_warnings);
-    if args.confirm.dry_run {
-        let counts = tubes.into_iter().map(|tube| (tube.name, tube.counts));
-        print_dry_run(counts.collect(), &[], &warnings, args.json);
-        return Ok(());
-    }
     let description = format!("import from {from} to {}", args.to);
+    if args.confirm.dry_run {
+        ProgressFile::peek(args.progress.as_deref(), &description)?;
+        return dry_run(args, &tubes, &warnings, &mut source, target);
+    }
+    let target = target.map_err(ServerError::into_failure)?;
     let progress_file = ProgressFile::open(args.progress.as_deref(), &description, false)?;
     let mut import = LiveImport {
         args,
@@ -101,48 +97,30 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     import.copier.print_report(result, args.json)
 }
 
-/// Returns warnings about data that the import may lose and jobs that may be too large for the
-/// target. They are based on the servers' `stats`, because the protocol cannot list a tube's jobs.
-fn find_risks(source: &mut Source, target: &Target, to: &str) -> Result<Vec<String>, ServerError> {
-    let mut risks = Vec::new();
-    let (source_max, target_max) = (source.client.stat("max-job-size")?, target.body_bytes_max);
-    if source_max > target_max {
-        risks.push(format!(
-            "the source accepts jobs of {source_max} bytes, but {to} only of {target_max}. The import stops at the \
-             first larger job, unless you raise body_bytes_max on all target nodes (beanstalkd: -z)"
-        ));
-    }
-    if source.client.stat("trellis-members").is_ok() {
-        let loss = "the settings of queues, and the keys, labels and errors of their messages are lost, \
-                    because the beanstalkd protocol cannot carry them. An import from a backup keeps them";
-        risks.push(loss.to_owned());
-    }
-    Ok(risks)
-}
-
-/// Returns whether both connections lead to the same server or cluster. It creates a tube with a
-/// random name on the target, and looks for that tube on the source.
-fn is_same_server(source: &mut Source, target: &mut Target) -> Result<bool, ServerError> {
-    let stats = Request::StatsTube(target.client.use_marker_tube()?);
-    let (source, target) = (&mut source.client, &mut target.client);
-    let (restricted, other) = match source.call(stats.clone())? {
-        Reply::Ok(_) => return Ok(true),
-        Reply::UnknownCommand => (source, target),
-        // Check that the tube exists on the target. If the import has no permission on the tube,
-        // `use` succeeds without creating it.
-        Reply::NotFound => match target.call(stats)? {
-            Reply::NotFound | Reply::UnknownCommand => (target, source),
-            _ => return Ok(false),
-        },
-        reply => return Err(source.unexpected("stats-tube", &reply)),
+/// Makes the checks of [`LiveImport::move_all`], and lists the jobs.
+fn dry_run(
+    args: &ImportArgs,
+    tubes: &[SourceTube],
+    warnings: &[String],
+    source: &mut Source,
+    target: Result<Target, ServerError>,
+) -> Result<(), Failure> {
+    let counts = tubes
+        .iter()
+        .map(|tube| (tube.name.clone(), tube.counts))
+        .collect();
+    let mut target = match target {
+        Ok(target) => target,
+        Err(error) => {
+            print_dry_run(counts, &[], warnings, Verdict::Unchecked(&error), args.json);
+            return Err(error.into_failure());
+        }
     };
-    // A server that restricts clients is a Trellis node. If the other server is a beanstalkd, the
-    // two must be different.
-    if !other.is_trellis()? {
-        return Ok(false);
-    }
-    let purpose = "check that the source and the target are different clusters";
-    Err(restricted.refusal(Access::Produce, &"trellis-import-*", purpose))
+    let result = checks::check_access(tubes, source, &mut target, || Ok(()))
+        .and_then(|()| checks::check_burial(total_counts(tubes).buried, &target, &args.to))
+        .map_err(ServerError::into_failure);
+    print_dry_run(counts, &[], warnings, Verdict::of(&result), args.json);
+    result
 }
 
 struct LiveImport<'a> {
@@ -175,31 +153,22 @@ impl LiveImport<'_> {
     fn move_all(&mut self, source: &mut Source, target: &mut Target) -> Result<(), CopyError> {
         self.recover(source, target)?;
         let mut waiting_since = None;
-        let mut has_checked_rights = false;
+        let mut has_checked_access = false;
         loop {
             let tubes = source.tubes(&self.args.tubes)?;
             let mut counts = total_counts(&tubes);
+            let buried = counts.buried;
             if !target.supports_bury {
-                let buried = std::mem::take(&mut counts.buried);
-                if counts.total() == 0 && buried > 0 {
-                    let reason = format!(
-                        "cannot move {}: {} does not support reserve-job. Kick or delete them",
-                        job_count_text(buried),
-                        self.args.to
-                    );
-                    return Err(Failure::new(Exit::Failed, reason).into());
-                }
+                counts.buried = 0;
             }
             if counts.total() == 0 {
-                return Ok(());
+                return Ok(checks::check_burial(buried, target, &self.args.to)?);
             }
-            if !has_checked_rights {
-                for tube in tubes.iter().filter(|tube| tube.counts.total() > 0) {
-                    self.copier.check_interrupted()?;
-                    source.check_rights(tube)?;
-                    target.check_rights(&tube.name, tube.counts.buried > 0)?;
-                }
-                has_checked_rights = true;
+            if !has_checked_access {
+                let check_interrupted =
+                    || self.copier.check_interrupted().map_err(CopyError::Fatal);
+                checks::check_access(&tubes, source, target, check_interrupted)?;
+                has_checked_access = true;
             }
             let before = self.copier.report.moved;
             let expected_total = before + counts.total();
@@ -268,37 +237,86 @@ impl LiveImport<'_> {
         ] {
             let mut remaining = count;
             while remaining > 0 {
-                let mut found = if state == State::Ready && !is_paused {
-                    source.reserve_ready(&tube.name)?
+                self.copier.check_interrupted()?;
+                let is_reserved = state == State::Ready && !is_paused;
+                // The first job moves alone, to test whether the target accepts it. A refusal then
+                // costs only one ready job an attempt. Without the `consume` permission, the import
+                // can neither bury nor delete a copy, so only one is left in the wrong state.
+                let is_trial = remaining == count && (is_reserved || state == State::Buried);
+                let jobs_max = if is_trial {
+                    1
+                } else {
+                    IMPORT_JOBS_IN_FLIGHT_MAX
+                };
+                let mut batch = if is_reserved {
+                    source.reserve_ready(&tube.name, jobs_max, target.body_bytes_max)?
                 } else {
                     source.peek_jobs(&tube.name, state)?
                 };
-                if found.is_empty() {
+                batch.truncate(jobs_max);
+                if batch.is_empty() {
                     break;
                 }
-                // Move the first buried job alone, to test whether the target allows burying.
-                // Without the `consume` permission, the import can neither bury nor delete a job
-                // that it has put, so at most one job is then left in the wrong state.
-                if state == State::Buried && remaining == count {
-                    found.truncate(1);
+                remaining = remaining.saturating_sub(batch.len() as u64);
+                if is_reserved {
+                    let result = self.move_reserved(&mut batch, source, target, expected_total);
+                    if matches!(result, Err(CopyError::Fatal(_))) && !batch.is_empty() {
+                        notice(&format!(
+                            "the import gives back {} of {}, which the source counts as an attempt",
+                            job_count_text(batch.len() as u64),
+                            tube.name
+                        ));
+                    }
+                    result?;
+                } else if let Some(error) =
+                    self.move_batch(&mut batch, source, target, expected_total)?
+                {
+                    return Err(error.into());
                 }
-                remaining = remaining.saturating_sub(found.len() as u64);
-                self.move_batch(&found, source, target, expected_total)?;
             }
         }
         Ok(())
     }
 
-    /// Copies jobs to the target, then deletes the originals.
-    fn move_batch(
+    /// Moves reserved jobs. While the target fails, it keeps them reserved and retries them.
+    fn move_reserved(
         &mut self,
-        batch: &[Job],
+        batch: &mut Vec<Job>,
         source: &mut Source,
         target: &mut Target,
         expected_total: u64,
     ) -> Result<(), CopyError> {
+        let to = Endpoint::new(&self.args.to, self.args);
+        while let Some(error) = self.move_batch(batch, source, target, expected_total)? {
+            if error.is_refusal {
+                return Err(error.into());
+            }
+            // An error of the source ends these retries, because the reservations are lost with it.
+            let connect = || match source.keep_reserved(batch) {
+                Ok(()) => Target::connect(to).map(Ok),
+                Err(source_error) => Ok(Err(source_error)),
+            };
+            *target = self.copier.reconnect(error, connect)??;
+        }
+        Ok(())
+    }
+
+    /// Copies jobs to the target, then deletes the originals. The jobs that were not copied stay in
+    /// `batch`, and the reason is returned as `Ok(Some(_))`.
+    fn move_batch(
+        &mut self,
+        batch: &mut Vec<Job>,
+        source: &mut Source,
+        target: &mut Target,
+        expected_total: u64,
+    ) -> Result<Option<ServerError>, CopyError> {
         let copy_error = self.copier.copy(target, batch)?;
         let pending_moves = self.copier.progress_file.pending_moves().to_vec();
+        batch.retain(|job| {
+            pending_moves
+                .iter()
+                .all(|copied| copied.source_id != job.id)
+        });
         let deletes: Vec<_> = pending_moves
             .iter()
             .map(|pending_move| Request::Delete(pending_move.source_id))
@@ -335,7 +353,7 @@ impl LiveImport<'_> {
         if let Some(kept) = kept_copy {
             target.client.check_consume(&kept.tube, "delete a copy")?;
         }
-        copy_error.map_or(Ok(()), |error| Err(error.into()))
+        Ok(copy_error)
     }
 
     /// Deletes the copy of a job whose original was reserved or deleted by someone else. If that

@@ -16,8 +16,8 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{File, TryLockError},
-    io::{BufRead, BufReader, Seek, Write},
+    fs::{self, File, TryLockError},
+    io::{self, BufRead, BufReader, Seek, Write},
     path::{Path, PathBuf},
 };
 
@@ -50,6 +50,29 @@ pub(crate) struct ProgressFile {
     checksums: BTreeMap<JobId, u32>,
 }
 
+/// Opens or creates the file, and locks it against other imports.
+fn open_locked(path: &Path) -> Result<File, Failure> {
+    let file = File::options()
+        .create(true)
+        .truncate(false)
+        .read(true)
+        .write(true)
+        .open(path)
+        .map_err(|error| disk_failure(path, &error))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::Error(error)) => Err(disk_failure(path, &error)),
+        Err(TryLockError::WouldBlock) => {
+            let reason = format!("{} is in use by another import", path.display());
+            Err(Failure::new(Exit::DataDir, reason))
+        }
+    }
+}
+
+fn disk_failure(path: &Path, error: &io::Error) -> Failure {
+    Failure::new(Exit::Disk, format!("{}: {error}", path.display()))
+}
+
 impl ProgressFile {
     /// Opens or creates the file, locks it and replays its records. Its first line must equal
     /// `description`.
@@ -67,26 +90,12 @@ impl ProgressFile {
         let Some(path) = path else {
             return Ok(progress_file);
         };
-        let to_failure = |error| Failure::new(Exit::Disk, format!("{}: {error}", path.display()));
-        let mut file = File::options()
-            .create(true)
-            .truncate(false)
-            .read(true)
-            .write(true)
-            .open(path)
-            .map_err(to_failure)?;
-        match file.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::Error(error)) => return Err(to_failure(error)),
-            Err(TryLockError::WouldBlock) => {
-                let reason = format!("{} is in use by another import", path.display());
-                return Err(Failure::new(Exit::DataDir, reason));
-            }
-        }
+        let to_failure = |error| disk_failure(path, &error);
+        let mut file = open_locked(path)?;
         let valid_bytes = progress_file.read(&file, path, description)?;
         // Drop a last line that a crash left incomplete.
         file.set_len(valid_bytes).map_err(to_failure)?;
-        file.seek(std::io::SeekFrom::End(0)).map_err(to_failure)?;
+        file.seek(io::SeekFrom::End(0)).map_err(to_failure)?;
         progress_file.file = Some((file, path.to_owned()));
         if valid_bytes == 0 {
             progress_file.write(&format!("{description}\n"), true)?;
@@ -101,12 +110,16 @@ impl ProgressFile {
         Ok(progress_file)
     }
 
-    /// Reads the progress of earlier runs, without creating, locking or changing the file.
+    /// Reads the progress of earlier runs, and fails where [`Self::open`] would. It leaves the file
+    /// as it was, unlocked or absent.
     pub(crate) fn peek(path: Option<&Path>, description: &str) -> Result<Self, Failure> {
         let mut progress_file = Self::open(None, description, true)?;
-        if let Some(path) = path
-            && let Ok(file) = File::open(path)
-        {
+        if let Some(path) = path {
+            let is_new = path.symlink_metadata().is_err();
+            let file = open_locked(path)?;
+            if is_new {
+                fs::remove_file(path).map_err(|error| disk_failure(path, &error))?;
+            }
             progress_file.read(&file, path, description)?;
         }
         Ok(progress_file)
@@ -119,9 +132,7 @@ impl ProgressFile {
         loop {
             line.clear();
             let read = lines.read_until(b'\n', &mut line);
-            let read = read.map_err(|error| {
-                Failure::new(Exit::Disk, format!("{}: {error}", path.display()))
-            })?;
+            let read = read.map_err(|error| disk_failure(path, &error))?;
             let Some(text) = line.strip_suffix(b"\n") else {
                 return Ok(valid_bytes);
             };

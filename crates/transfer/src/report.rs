@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
-use trellis_cli::output::print;
+use trellis_cli::{
+    exit::Failure,
+    output::{notice, print},
+};
 use trellis_types::TubeName;
 
-use crate::{progress_file::PossibleDuplicates, source::server::JobCounts};
+use crate::{client::ServerError, progress_file::PossibleDuplicates, source::server::JobCounts};
 
 /// The queue settings that an import applies last, because they could reject or replace imported
 /// messages.
@@ -145,13 +148,50 @@ impl JobCounts {
     }
 }
 
-/// Prints what an import would move.
+/// What a dry run has found out about the target.
+#[derive(Clone, Copy)]
+pub(crate) enum Verdict<'a> {
+    /// Every check has passed.
+    Accepted,
+    /// The real run would fail with this error.
+    Refused(&'a Failure),
+    /// The target is unreachable.
+    Unchecked(&'a ServerError),
+}
+
+impl<'a> Verdict<'a> {
+    pub(crate) fn of(checks: &'a Result<(), Failure>) -> Self {
+        checks.as_ref().err().map_or(Self::Accepted, Self::Refused)
+    }
+}
+
+/// Prints what an import would move. The jobs are listed whatever the verdict, because a dry run
+/// also serves to inspect a source.
 pub(crate) fn print_dry_run(
     mut tubes: Vec<(TubeName, JobCounts)>,
     damages: &[String],
     losses: &[String],
+    verdict: Verdict<'_>,
     as_json: bool,
 ) {
+    let mut losses = losses.to_vec();
+    let mut unchecked = None;
+    let conclusion = match verdict {
+        Verdict::Accepted => "would be imported",
+        Verdict::Refused(failure) => {
+            losses.push(refusal_text(failure));
+            "found, but the import would be refused"
+        }
+        Verdict::Unchecked(error) => {
+            let text = format!(
+                "the target was not checked for its size limit, permissions, queues or support for buried \
+                 jobs: {error}"
+            );
+            notice(&text);
+            unchecked = Some(text);
+            "would be imported, unless the target refuses"
+        }
+    };
     tubes.retain(|(_, counts)| counts.total() > 0);
     let mut total = JobCounts::default();
     for (_, counts) in &tubes {
@@ -167,6 +207,7 @@ pub(crate) fn print_dry_run(
             "tubes": by_name.collect::<Map<_, _>>(),
             "damaged": damages,
             "lost": losses,
+            "unchecked": unchecked,
         });
         print(&format!("{summary:#}\n"));
         return;
@@ -181,9 +222,14 @@ pub(crate) fn print_dry_run(
         text += &format!("and {} more tubes\n", with_commas(more));
     }
     print(&format!(
-        "{text}{} would be imported\n",
+        "{text}{} {conclusion}\n",
         job_count_text(total.total())
     ));
+}
+
+/// Words the failure of a check as a dry run reports it.
+pub(crate) fn refusal_text(failure: &Failure) -> String {
+    format!("the import would be refused: {}", failure.message)
 }
 
 /// Formats a number of jobs, as in `1 job` or `12,000 jobs`.

@@ -9,8 +9,8 @@ use trellis_cli::{
 };
 
 use crate::{
-    args::ImportArgs, client::ServerError, endpoint::Endpoint, progress_file::ProgressFile,
-    report::job_count_text, sink::server::Target, source::file::FileSource,
+    client::ServerError, progress_file::ProgressFile, report::job_count_text, sink::server::Target,
+    source::file::FileSource,
 };
 
 /// Removes the jobs that earlier runs have copied from `source`, and returns their number. Fails if
@@ -55,14 +55,4 @@ pub(crate) fn check_target(target: &mut Target, to: &str) -> Result<(), Failure>
         return Err(Failure::new(Exit::Usage, reason));
     }
     Ok(())
-}
-
-/// Runs [`check_target`] for a dry run, which warns instead of failing.
-pub(crate) fn target_warning(args: &ImportArgs) -> Option<String> {
-    match Target::connect(Endpoint::new(&args.to, args)) {
-        Ok(mut target) => check_target(&mut target, &args.to)
-            .err()
-            .map(|failure| format!("the import would be refused: {}", failure.message)),
-        Err(error) => Some(format!("the target was not checked: {error}")),
-    }
 }

@@ -23,15 +23,9 @@ use crate::{
     source::{bodies::BodyPosition, file::FileSource},
 };
 
-/// Writes the jobs to a backup from which `trellis restore` can create a cluster. It preserves each
-/// job's state, priority, counters, age and remaining delay, and its ID if Trellis supports it. A
-/// job that was reserved becomes ready.
-pub(crate) fn write(
-    source: &mut FileSource,
-    path: &Path,
-    losses: &[String],
-    as_json: bool,
-) -> Result<(), Failure> {
+/// Checks that a backup can hold the jobs, and creates its temporary file. Dropping the result
+/// removes that file, so a dry run calls this too.
+pub(crate) fn create_target(source: &FileSource, path: &Path) -> Result<BackupTarget, Failure> {
     let too_long = |job: &&LoggedJob<BodyPosition>| job.header.body_bytes > BODY_BYTES_MAX;
     let too_long = source.jobs.iter().filter(too_long).count() as u64;
     if too_long > 0 {
@@ -45,7 +39,19 @@ pub(crate) fn write(
         let reason = format!("{} already exists: specify a new file", path.display());
         return Err(Failure::new(Exit::Failed, reason));
     }
-    let mut target = BackupTarget::create(path, false, None)?;
+    BackupTarget::create(path, false, None)
+}
+
+/// Writes the jobs to a backup from which `trellis restore` can create a cluster. It preserves each
+/// job's state, priority, counters, age and remaining delay, and its ID if Trellis supports it. A
+/// job that was reserved becomes ready.
+pub(crate) fn write(
+    source: &mut FileSource,
+    path: &Path,
+    losses: &[String],
+    as_json: bool,
+) -> Result<(), Failure> {
+    let mut target = create_target(source, path)?;
     let now = Timestamp(utc::now_ms());
     let BuiltState {
         machine,

@@ -15,7 +15,7 @@ use trellis_wire::beanstalk::{
 use crate::{
     client::{BeanstalkClient, JobStats, ServerError, State},
     endpoint::Endpoint,
-    job::Job,
+    job::{Job, check_size},
 };
 
 /// The number of extra connections for stats and peeks. A node executes the reads of one connection
@@ -30,6 +30,10 @@ const STATS_BATCH_MAX: u64 = 1_024;
 pub(crate) struct Source {
     pub(crate) client: BeanstalkClient,
     readers: Vec<BeanstalkClient>,
+    /// The server's size limit for a job's body.
+    pub(crate) body_bytes_max: u64,
+    /// False once the server has refused a peek. Moving ready jobs does not require that right.
+    may_peek: bool,
     /// How many bodies to request at once, so that they fit the byte limit even if each has the
     /// server's maximum size. It is at least one.
     bodies_per_round: usize,
@@ -94,6 +98,8 @@ impl Source {
         Ok(Self {
             client,
             readers: readers.collect::<Result<_, _>>()?,
+            body_bytes_max,
+            may_peek: true,
             bodies_per_round: bodies.clamp(1, IMPORT_JOBS_IN_FLIGHT_MAX as u64) as usize,
             scan_window: IMPORT_JOBS_IN_FLIGHT_MAX as u64,
         })
@@ -166,14 +172,27 @@ impl Source {
         Ok(())
     }
 
-    /// Reserves a batch of ready jobs, so that no worker gets them during the move.
-    pub(crate) fn reserve_ready(&mut self, tube: &TubeName) -> Result<Vec<Job>, ServerError> {
+    /// Reserves up to `jobs_max` ready jobs, so that no worker gets them during the move.
+    ///
+    /// A reserve counts as an attempt. If a job may be too large for the target, each is therefore
+    /// peeked first, and the batch ends before one that is. If that job is the first, this fails.
+    pub(crate) fn reserve_ready(
+        &mut self,
+        tube: &TubeName,
+        jobs_max: usize,
+        target_bytes_max: u64,
+    ) -> Result<Vec<Job>, ServerError> {
         self.client.watch_only(tube)?;
         let (mut reserved, mut bytes) = (Vec::new(), 0);
-        while reserved.len() < IMPORT_JOBS_IN_FLIGHT_MAX && bytes < IMPORT_BYTES_IN_FLIGHT_MAX {
-            let count = self
-                .bodies_per_round
-                .min(IMPORT_JOBS_IN_FLIGHT_MAX - reserved.len());
+        while reserved.len() < jobs_max && bytes < IMPORT_BYTES_IN_FLIGHT_MAX {
+            let mut count = self.bodies_per_round.min(jobs_max - reserved.len());
+            if self.may_peek && self.body_bytes_max > target_bytes_max {
+                match self.check_next_size(tube, target_bytes_max) {
+                    Err(error) if error.is_refusal && !reserved.is_empty() => break,
+                    result => result?,
+                }
+                count = 1;
+            }
             let requests = vec![Request::ReserveWithTimeout(Seconds(0)); count];
             let previous = reserved.len();
             self.client.send(&requests);
@@ -206,6 +225,26 @@ impl Source {
         Ok(jobs
             .filter_map(|((id, body), stats)| Some(Job::new(id, &stats?, Seconds(0), body)))
             .collect())
+    }
+
+    /// Fails if the tube's next ready job is known to be too large for the target.
+    fn check_next_size(&mut self, tube: &TubeName, bytes_max: u64) -> Result<(), ServerError> {
+        self.client.use_tube(tube)?;
+        match self.client.call(Request::PeekReady)? {
+            Reply::Found { job, body } => check_size(job, tube, &body, bytes_max)?,
+            Reply::NotFound => {}
+            Reply::UnknownCommand => self.may_peek = false,
+            other => return Err(self.client.unexpected("peek-ready", &other)),
+        }
+        Ok(())
+    }
+
+    /// Restarts the TTR of reserved jobs, and removes those whose reservation has already ended.
+    pub(crate) fn keep_reserved(&mut self, jobs: &mut Vec<Job>) -> Result<(), ServerError> {
+        let touches: Vec<_> = jobs.iter().map(|job| Request::Touch(job.id)).collect();
+        let mut replies = self.client.pipeline(&touches)?.into_iter();
+        jobs.retain(|_| replies.next() == Some(Reply::Touched));
+        Ok(())
     }
 
     /// Reads a batch of jobs in `state` without reserving them. This is for delayed and buried
@@ -241,6 +280,13 @@ impl Source {
             .filter_map(|(id, stats)| Some((id, stats?)))
             .filter(|(_, stats)| stats.tube == *tube && stats.state == state)
             .collect();
+        if state == State::Ready {
+            // The target orders jobs of equal priority by arrival. If the peeked job 100 is urgent,
+            // an ordinary job 101 must not arrive before the ordinary jobs 1 to 99.
+            let peeked = found.first().filter(|(id, _)| *id == first);
+            let priority = peeked.map(|(_, stats)| stats.priority);
+            found.retain(|(_, stats)| Some(stats.priority) == priority);
+        }
         self.scan_window = match found.len() {
             0..=1 => (self.scan_window / 2).max(1),
             count if count < IMPORT_JOBS_IN_FLIGHT_MAX => {
