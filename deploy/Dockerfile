@@ -40,8 +40,12 @@ COPY --from=files /trellis /trellis
 COPY --from=files /[LT]* /usr/share/doc/trellis/
 COPY deploy/image /
 USER 65532:65532
-# WORKDIR creates the directory for that user, so that a new volume mounted there is writable.
+# WORKDIR creates a directory for that user, so that a new volume mounted there is writable. beanstalkd's images use /data.
+WORKDIR /data
 WORKDIR /var/lib/trellis
+# Arguments replace CMD, and with it the configuration file. TRELLIS_CONFIG would give such a command another name and data
+# directory than it had, and TRELLIS_LISTEN would override a mounted file.
+ENV TRELLIS_LISTEN_DEFAULT=0.0.0.0
 EXPOSE 11300 11301 11302
 # A node is unhealthy while it catches up or waits for a majority. Do not restart it for that reason.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["/trellis", "health"]

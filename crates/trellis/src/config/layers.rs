@@ -50,6 +50,10 @@ const CLI_VARIABLES: [&str; 7] = [
 const APPLICATION_VARIABLES: [&str; 3] =
     ["TRELLIS_CA_FILE", "TRELLIS_CONVERT_EXCLUDE", "TRELLIS_URLS"];
 
+/// Replaces the default of `listen` if there is no configuration file. The container image sets it,
+/// because a published port does not reach the container's loopback address.
+const LISTEN_DEFAULT_VARIABLE: &str = "TRELLIS_LISTEN_DEFAULT";
+
 /// Merges the configuration file that `args` names, the environment of this process and the flags.
 ///
 /// It fails if the file is unreadable or invalid TOML, or at the first unknown key or value of the
@@ -92,6 +96,10 @@ fn merge_layers(
         sources: Vec::new(),
     };
     let mut merged = defaults.clone();
+    let listen_default = environment
+        .iter()
+        .position(|(variable, _)| variable == LISTEN_DEFAULT_VARIABLE)
+        .map(|index| environment.remove(index));
 
     if let Some((source, text)) = file {
         let table: Table = text.parse().map_err(|error: toml::de::Error| {
@@ -115,6 +123,9 @@ fn merge_layers(
         for (key, value) in table {
             set_key(&mut loaded, &mut merged, &key, value, &source)?;
         }
+    } else if let Some((variable, text)) = listen_default {
+        let value = parse_value(defaults.get("listen"), &text);
+        set_key(&mut loaded, &mut merged, "listen", value, &variable)?;
     }
 
     // Sorted, so that the same environment always produces the same first error.

@@ -3,6 +3,7 @@
 mod drain;
 mod exits;
 mod guards;
+mod image;
 mod options;
 mod process;
 mod shell;

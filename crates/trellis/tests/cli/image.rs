@@ -1,0 +1,66 @@
+//! Checks the settings that command lines get in the container image, by running `config show` with
+//! the variables of the Dockerfile.
+
+use std::{fs, path::Path, process::Command};
+
+use toml::{Table, Value};
+use trellis_testkit::{
+    process::{clean_command, temporary_dir},
+    repository_path,
+};
+
+use crate::process::TRELLIS;
+
+fn on_a_machine() -> Command {
+    clean_command(Path::new(TRELLIS))
+}
+
+fn in_the_image() -> Command {
+    let recipe = fs::read_to_string(repository_path("deploy/Dockerfile")).expect("the Dockerfile");
+    let variables = recipe.lines().filter_map(|line| line.strip_prefix("ENV "));
+    let mut command = on_a_machine();
+    command.envs(variables.map(|pair| pair.split_once('=').expect("NAME=VALUE")));
+    command
+}
+
+fn settings(command: &mut Command, flags: &[&str]) -> Table {
+    let output = command.args(["config", "show"]).args(flags).output();
+    let output = output.expect("the binary runs");
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.parse().expect("TOML")
+}
+
+#[test]
+fn beanstalkd_flags_leave_the_image_reachable() {
+    let flags = ["-p", "11400", "-b", "/data", "-z", "1000000"];
+    for flags in [&flags[..], &[]] {
+        let mut expected = settings(&mut on_a_machine(), flags);
+        let mut found = settings(&mut in_the_image(), flags);
+        let listen = found.remove("listen").expect("a listener");
+        assert!(listen.to_string().contains("0.0.0.0"), "{listen}");
+        expected.remove("listen");
+        // Another name or data directory would separate an existing node from its jobs.
+        assert_eq!(found, expected);
+    }
+}
+
+#[test]
+fn the_image_changes_no_listener_that_was_chosen() {
+    let directory = temporary_dir().expect("a directory");
+    let path = directory.path().join("trellis.toml");
+    let file = path.to_str().expect("a path");
+    let assert_unchanged = |variables: &[(&str, &str)], flags: &[&str]| {
+        let listen = |mut command: Command| -> Value {
+            settings(command.envs(variables.iter().copied()), flags)["listen"].clone()
+        };
+        assert_eq!(listen(in_the_image()), listen(on_a_machine()), "{flags:?}");
+    };
+    assert_unchanged(&[], &["-l", "127.0.0.2"]);
+    assert_unchanged(&[("TRELLIS_LISTEN", "127.0.0.2")], &[]);
+    for content in ["", r#"listen = ["127.0.0.2"]"#] {
+        fs::write(&path, content).expect("a file");
+        assert_unchanged(&[], &["--config", file]);
+        assert_unchanged(&[("TRELLIS_CONFIG", file)], &[]);
+    }
+}
