@@ -186,8 +186,8 @@ def check_monitoring():
         run("promtool", "check", "rules", CHART / "files/rules.yaml", rendered)
         run("promtool", "test", "rules", DEPLOY / "tests/rules.yaml", shutil.copy(DEPLOY / "tests/release_rules.yaml", directory))
     query = re.search(r"&autoscaler >-\n(.*?)\n *eval_time", (DEPLOY / "tests/rules.yaml").read_text(), re.S)[1]
-    if query not in (DEPLOY.parent / "docs/guides/from-beanstalkd.md").read_text():
-        problem("the autoscaler's query in from-beanstalkd.md is not the one that deploy/tests/rules.yaml tests")
+    if query not in (DEPLOY.parent / "docs/guides/workers.md").read_text():
+        problem("the autoscaler's query in workers.md is not the one that deploy/tests/rules.yaml tests")
     asked = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", [])]
     for expression in asked:
         if expression.startswith("max(") and not any(metric in expression for metric in NOT_SUMMED_OVER_SHARDS):

@@ -1,4 +1,5 @@
-//! The ways from beanstalkd to Trellis and back: `import-export.md` and `production.md`.
+//! The ways from beanstalkd to Trellis and back: `from-beanstalkd.md`, `import-export.md` and
+//! `production.md`.
 
 use super::{
     jobs::{Jobs, State},
@@ -7,6 +8,7 @@ use super::{
     relay::{kill_while_sending, resolve},
     with_machines,
 };
+use crate::compat::examples::assert_contains;
 
 /// The jobs in each state of a tube whose import is interrupted. Three batches are needed for them.
 const MANY_JOBS: usize = 60;
@@ -20,6 +22,84 @@ fn start_beanstalkd() -> Machine {
     machine
 }
 
+/// Starts the cluster of the guide, whose nodes have their names as hosts on the machine `old`.
+fn three_nodes(old: &Machine) -> [Machine; 3] {
+    let nodes = cluster([1, 2, 3]);
+    for node in &nodes {
+        resolve(old, &node.name(), &node.host());
+    }
+    nodes
+}
+
+#[track_caller]
+fn run(machine: &Machine, procedure: &str) -> String {
+    machine.run(Procedure::read(procedure).script())
+}
+
+/// Runs a dry run, and returns whether each of its imports has nothing left to do.
+#[track_caller]
+fn has_all_arrived(machine: &Machine, dry_run: &str) -> bool {
+    let output = machine.run(dry_run);
+    let totals = output.lines();
+    let mut totals = totals
+        .filter(|line| line.ends_with(" would be imported"))
+        .peekable();
+    assert!(totals.peek().is_some(), "no total in:\n{output}");
+    totals.all(|line| line == "0 jobs would be imported")
+}
+
+/// Adds up the counts that the guide's command prints for the server at `host`.
+#[track_caller]
+fn count_jobs(machine: &Machine, host: &str) -> usize {
+    let count = Procedure::read("count-the-jobs")
+        .script()
+        .replace("trellis-0", host);
+    let output = machine.run(&count);
+    let counts = output.lines().filter_map(|line| line.split_once(": "));
+    counts
+        .map(|(_, count)| count.parse::<usize>().expect("a count"))
+        .sum()
+}
+
+#[test]
+fn the_way_back_follows_a_short_stop() {
+    with_machines("beanstalkd::the_way_back_follows_a_short_stop", || {
+        let old = start_beanstalkd();
+        let nodes = three_nodes(&old);
+        let first = &nodes[0];
+        let mut jobs = Jobs::default();
+        jobs.put_many(&old, "a", MANY_JOBS);
+        jobs.put_each_state(&old, "b");
+
+        run(&old, "prepare-a-short-stop");
+        let switch = Procedure::read("move-with-a-short-stop");
+        let check = Procedure::read("check-a-short-stop");
+        old.run(switch.without_last_step());
+        assert!(!has_all_arrived(&old, check.script()));
+        old.run(switch.script());
+        old.run(switch.script());
+        assert!(has_all_arrived(&old, check.script()));
+        old.run("! systemctl is-active beanstalkd");
+        assert_eq!(count_jobs(&old, "127.0.0.1"), jobs.count());
+        jobs.take_once(first);
+
+        println!("# the imported jobs are finished, and must not return from the old binlog");
+        let mut jobs = Jobs::default();
+        jobs.put_each_state(first, "a");
+        run(&old, "empty-the-binlog");
+        run(&old, "return-the-address");
+        jobs.put_each_state(&old, "b");
+        let empty = Procedure::read("empty-the-binlog");
+        old.run_refused(empty.script(), "beanstalkd.imported");
+        run(first, "save-for-beanstalkd");
+        nodes.iter().for_each(Machine::stop);
+        old.fetch(first, "/srv/final", "final");
+        resolve(&old, "old", "127.0.0.1");
+        run(&old, "import-into-beanstalkd");
+        jobs.take_once(&old);
+    });
+}
+
 #[test]
 fn the_way_in_survives_an_interruption() {
     with_machines("beanstalkd::the_way_in_survives_an_interruption", || {
@@ -28,12 +108,14 @@ fn the_way_in_survives_an_interruption() {
         let mut jobs = Jobs::default();
         jobs.put_many(&old, "a", MANY_JOBS);
         jobs.put_each_state(&old, "b");
-        resolve(&old, "old", &old.host());
 
-        let migrate = Procedure::read("migrate-from-beanstalkd");
-        kill_while_sending(&old, migrate.script(), "trellis", &second);
+        let migrate = Procedure::read("move-without-a-stop");
+        let check = Procedure::read("check-without-a-stop");
+        kill_while_sending(&old, migrate.script(), "trellis-0", &second);
+        assert!(!has_all_arrived(&old, check.script()));
         old.run(migrate.script());
         old.run(migrate.script());
+        assert!(has_all_arrived(&old, check.script()));
         assert!(jobs.take_at_least_once(&first) <= BATCH_JOBS);
 
         println!("# the same step in the production guide");
@@ -74,8 +156,11 @@ fn the_way_back_survives_an_interruption() {
         old.fetch(&second, "/srv/final", "final");
         let import = Procedure::read("import-into-beanstalkd");
         kill_while_sending(&old, import.script(), "old", &old);
+        let check = format!("{} --dry-run", import.script());
+        assert!(!has_all_arrived(&old, &check));
         old.run(import.script());
         old.run(import.script());
+        assert!(has_all_arrived(&old, &check));
         assert!(jobs.take_at_least_once(&old) <= BATCH_JOBS);
     });
 }
@@ -85,26 +170,35 @@ fn a_binlog_keeps_the_ids_there_and_back() {
     with_machines("beanstalkd::a_binlog_keeps_the_ids_there_and_back", || {
         let old = start_beanstalkd();
         let mut jobs = Jobs::default();
-        jobs.put_each_state(&old, "mail");
-        old.run("systemctl stop beanstalkd");
-        let routes = Procedure::read("import-and-export-files").with("DIR", "/var/lib/beanstalkd");
-        old.run(&routes.command("--out"));
-        let node = Machine::new(1);
-        node.configure(&[&node]);
-        node.fetch(&old, "/srv/jobs.trellis", "jobs.trellis");
-        node.run("install -d -o trellis /var/lib/trellis && chown trellis jobs.trellis");
-        node.run(&Procedure::read("restore-a-cluster").command("trellis restore"));
-        node.start();
-        jobs.assert_kept(&node);
+        // Without a gap, newly assigned IDs could equal the old ones.
+        old.run(r"printf 'put 0 0 60 1\r\nx\r\ndelete 1\r\nquit\r\n' | nc 127.0.0.1 11300");
+        jobs.put_many(&old, "mail", 3);
+        let nodes = three_nodes(&old);
+        let [first, others @ ..] = &nodes;
 
-        jobs.put(&node, "mail", State::Ready, &"large ".repeat(100_000));
-        node.run(Procedure::read("save-for-beanstalkd").script());
-        node.stop();
-        old.fetch(&node, "/srv/final", "final");
+        for node in &nodes {
+            run(node, "empty-the-cluster");
+        }
+        let converted = run(&old, "convert-the-binlog");
+        assert_contains(&converted, &format!("wrote {} jobs", jobs.count()));
+        first.fetch(&old, "/srv/jobs.trellis", "jobs.trellis");
+        run(first, "restore-the-binlog");
+        others.iter().for_each(Machine::start);
+        first.wait_for_voters(3);
+        assert_eq!(count_jobs(&old, "trellis-0"), jobs.count());
+        run(&old, "take-over-the-address");
+        assert_eq!(count_jobs(&old, "127.0.0.1"), jobs.count());
+        jobs.assert_kept(first);
+
+        jobs.put(first, "mail", State::Ready, &"large ".repeat(100_000));
+        run(first, "save-for-beanstalkd");
+        nodes.iter().for_each(Machine::stop);
+        old.fetch(first, "/srv/final", "final");
         let export = Procedure::read("export-a-binlog");
         old.run(export.without_last_step());
         old.run_refused(export.script(), "already contains a binlog");
-        old.run("systemctl start beanstalkd");
+        run(&old, "return-the-address");
+        assert_eq!(count_jobs(&old, "127.0.0.1"), jobs.count());
         jobs.put_each_state(&old, "later");
 
         println!("# a repetition after beanstalkd has taken new jobs");
@@ -125,6 +219,8 @@ fn files_are_imported_once() {
         old.run("systemctl stop beanstalkd");
         let [node] = cluster([1]);
         let routes = |directory| Procedure::read("import-and-export-files").with("DIR", directory);
+        let converted = old.run(&routes("/var/lib/beanstalkd").command("--out"));
+        assert_contains(&converted, &format!("wrote {} jobs", jobs.count()));
         resolve(&old, "trellis", &node.host());
         let import = routes("/var/lib/beanstalkd").command("beanstalkd --to");
         old.run(&import);

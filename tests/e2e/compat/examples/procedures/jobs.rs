@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use trellis_testkit::{Client, wait_until_within};
-use trellis_types::{JobId, Priority, TubeName};
+use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::machine::{Machine, TIMEOUT};
 
-const DELAY_SECONDS: u32 = 86_400;
+const HOUR_SECONDS: u32 = 3600;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum State {
@@ -21,6 +21,9 @@ pub(super) enum State {
 struct Job {
     tube: String,
     state: State,
+    priority: Priority,
+    /// The remaining delay, rounded to hours so that it does not change while a test runs.
+    delay_hours: u32,
     /// Unique, so that it identifies a job that has got another ID.
     body: String,
 }
@@ -54,18 +57,26 @@ impl Jobs {
 
     #[track_caller]
     fn put_with(&mut self, client: &mut Client, tube: &str, state: State, body: &str) -> JobId {
-        let delay = if state == State::Delayed {
-            DELAY_SECONDS
+        let number = u32::try_from(self.acknowledged.len()).expect("few jobs");
+        let priority = Priority(1024 + number);
+        let delay_hours = if state == State::Delayed {
+            24 + number % 20
         } else {
             0
         };
-        let id = client.put(body, delay).expect("a put");
+        let put = Request::Put {
+            priority,
+            delay: Seconds(delay_hours * HOUR_SECONDS),
+            ttr: Seconds(HOUR_SECONDS),
+            body: body.to_owned().into(),
+        };
+        let id = match client.request(&put).expect("a reply") {
+            Reply::Inserted(id) => id,
+            other => panic!("the put was refused: {other:?}"),
+        };
         if state == State::Buried {
             client.request(&Request::ReserveJob(id)).expect("a reply");
-            let bury = Request::Bury {
-                job: id,
-                priority: Priority(1024),
-            };
+            let bury = Request::Bury { job: id, priority };
             client
                 .expect_reply(&bury, &Reply::Buried)
                 .expect("a burial");
@@ -73,10 +84,16 @@ impl Jobs {
         let job = Job {
             tube: tube.to_owned(),
             state,
+            priority,
+            delay_hours,
             body: body.to_owned(),
         };
         self.acknowledged.push((id, job));
         id
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.acknowledged.len()
     }
 
     /// Asserts that every job can be read by its ID through `machine`.
@@ -93,7 +110,8 @@ impl Jobs {
     }
 
     /// Deletes all jobs of the recorded tubes through `machine`, and asserts that each recorded job
-    /// was among them, in its tube and state. Returns the number of further jobs.
+    /// was among them, with its tube, state, priority and delay. Returns the number of further
+    /// jobs.
     #[track_caller]
     pub(super) fn take_at_least_once(&self, machine: &Machine) -> usize {
         let tubes: BTreeSet<_> = self.acknowledged.iter().map(|(_, job)| &job.tube).collect();
@@ -142,6 +160,15 @@ fn take_all(machine: &Machine, tube: &str) -> Vec<Job> {
         (State::Buried, Request::PeekBuried),
     ] {
         while let Reply::Found { job, body } = client.request(&peek).expect("a reply") {
+            let stats = client.statistics(&Request::StatsJob(job));
+            let stats = stats.expect("the job's statistics");
+            let number = |name: &str| stats[name].parse::<u32>().expect("a number");
+            let delay_hours = if state == State::Delayed {
+                // An interrupted import can leave a buried job's copy with the longest delay.
+                number("time-left").saturating_add(HOUR_SECONDS / 2) / HOUR_SECONDS
+            } else {
+                0
+            };
             client
                 .expect_reply(&Request::Delete(job), &Reply::Deleted)
                 .expect("a deletion");
@@ -149,6 +176,8 @@ fn take_all(machine: &Machine, tube: &str) -> Vec<Job> {
             taken.push(Job {
                 tube: tube.to_owned(),
                 state,
+                priority: Priority(number("pri")),
+                delay_hours,
                 body,
             });
         }

@@ -11,7 +11,8 @@ mkdir "/run/machines/$1"
 cd "/run/machines/$1"
 mkdir -p etc/trellis etc/cron.d var/lib var/backups mnt srv
 cp -a /etc/alternatives /etc/ld.so.cache etc
-printf '%s\n' root:x:0:0::/srv:/bin/sh trellis:x:901:901::/srv:/bin/sh beanstalkd:x:902:902::/srv:/bin/sh >etc/passwd
-printf '%s\n' root:x:0: trellis:x:901: beanstalkd:x:902: >etc/group
+printf '%s\n' root:x:0:0::/srv:/bin/sh trellis:x:901:901::/srv:/bin/sh beanstalkd:x:902:902::/srv:/bin/sh \
+    trellis-proxy:x:903:903::/srv:/bin/sh >etc/passwd
+printf '%s\n' root:x:0: trellis:x:901: beanstalkd:x:902: trellis-proxy:x:903: >etc/group
 printf '%032d\n' "$1" >etc/machine-id
 echo '127.0.0.1 localhost' >etc/hosts

@@ -8,7 +8,14 @@ mount --bind machines /run/machines
 
 # The machines' own directories may hide the paths of the programs.
 touch /run/bin/beanstalkd /run/bin/trellis
-mount --bind "$(command -v beanstalkd)" /run/bin/beanstalkd
+beanstalkd=$(command -v beanstalkd)
+mount --bind "$beanstalkd" /run/bin/beanstalkd
+# If install.sh has unpacked beanstalkd, the command is a script that expects the package beside its directory.
+package=${beanstalkd%/*}/../beanstalkd
+if [ -d "$package" ]; then
+    mkdir /run/beanstalkd
+    mount --bind "$package" /run/beanstalkd
+fi
 mount --bind trellis /run/bin/trellis
 cp "$(dirname "$0")"/stand-ins/* /run/bin
 
