@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use trellis_testkit::Client;
-use trellis_types::Seconds;
+use trellis_types::{JobId, Priority, Seconds};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{
@@ -95,11 +95,62 @@ fn one_tube_can_be_moved_alone_and_reserved_jobs_are_waited_for() {
 }
 
 #[test]
+fn the_ready_jobs_of_a_paused_tube_keep_their_order() {
+    const URGENT: u64 = 100;
+    let old = beanstalkd(&[]);
+    let new = beanstalkd(&[]);
+    let mut client = Client::connect(old.address()).expect("the server is listening");
+    for number in 1..=200 {
+        let put = Request::Put {
+            priority: Priority(u32::from(number != URGENT)),
+            delay: Seconds(0),
+            ttr: Seconds(60),
+            body: number.to_string().into(),
+        };
+        client
+            .expect_reply(&put, &Reply::Inserted(JobId(number)))
+            .expect("a job");
+    }
+    let pause = Request::PauseTube {
+        tube: tube("default"),
+        delay: Seconds(86_400),
+    };
+    client
+        .expect_reply(&pause, &Reply::Paused)
+        .expect("it exists");
+
+    let outcome = run_import(&join_args(&from_to_args(old.address(), new.address()), &[]));
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    let mut client = Client::connect(new.address()).expect("the server is listening");
+    for number in [URGENT]
+        .into_iter()
+        .chain(1..URGENT)
+        .chain(URGENT + 1..=200)
+    {
+        let Ok(Reply::Found { job, body }) = client.request(&Request::PeekReady) else {
+            panic!("job {number} is missing");
+        };
+        assert_eq!(body, number.to_string());
+        client
+            .expect_reply(&Request::Delete(job), &Reply::Deleted)
+            .expect("it exists");
+    }
+}
+
+#[test]
 fn impossible_imports_are_refused_with_a_reason() {
     let (old, new) = (beanstalkd(&["-z", "100000"]), node());
     let closed_port = "127.0.0.1:1".parse().expect("an address");
     let missing = run_import(&join_args(&from_to_args(closed_port, new.address()), &[]));
     assert_eq!(missing.code, Some(69), "{missing:?}");
+    let socket = run_import(&[
+        "--from",
+        "unix:old.sock",
+        "--to",
+        &new.address().to_string(),
+    ]);
+    assert_eq!(socket.code, Some(69), "{socket:?}");
+    assert!(socket.stderr.contains("--binlog"), "{socket:?}");
     let same_server = run_import(&join_args(&from_to_args(new.address(), new.address()), &[]));
     assert_eq!(same_server.code, Some(64), "{same_server:?}");
     assert!(

@@ -1,8 +1,10 @@
 //! Transfers jobs between Debian's beanstalkd and Trellis, in both directions, with
 //! `trellis import` and `trellis export`.
 
+mod attempts;
 mod binlog;
 mod crashes;
+mod dry_run;
 mod inventory;
 mod live;
 mod managed;
@@ -16,7 +18,10 @@ use std::{
 };
 
 use serde_json::Value;
-use trellis_testkit::process::{Server, ServerCommand, clean_command, trellis_binary};
+use trellis_testkit::{
+    process::{Server, ServerCommand, clean_command, trellis_binary},
+    stats, wait_until,
+};
 
 /// Starts Debian's beanstalkd.
 fn beanstalkd(flags: &[&str]) -> Server {
@@ -49,6 +54,19 @@ fn node() -> Server {
         },
     })
     .expect("a node")
+}
+
+/// Puts a server into drain mode, in which it rejects puts.
+fn drain(server: &Server) {
+    server.drain().expect("the process is running");
+    wait_until("drain mode", || {
+        let stats = stats(server.address()).expect("stats");
+        if stats["draining"] == "true" {
+            Ok(())
+        } else {
+            Err(stats)
+        }
+    });
 }
 
 /// Builds a `trellis` command.

@@ -7,6 +7,7 @@ use trellis_types::{Priority, Seconds};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{
+    attempts::{attempts, put_ready_jobs},
     beanstalkd, binlog_to_args, from_to_args,
     inventory::{fill, tube},
     join_args, node, run_import,
@@ -109,6 +110,12 @@ fn assert_refused(args: &[&str], permission: &str) {
     assert!(outcome.report["doubled"][0].is_null(), "{outcome:?}");
 }
 
+/// Like [`assert_refused`], for a permission that a dry run can test too.
+fn assert_refused_in_advance(args: &[&str], permission: &str) {
+    assert_refused(&[args, &["--dry-run"]].concat(), permission);
+    assert_refused(args, permission);
+}
+
 #[test]
 fn a_refused_burial_leaves_at_most_one_copy() {
     for is_file in [false, true] {
@@ -131,7 +138,7 @@ fn a_refused_burial_leaves_at_most_one_copy() {
         let directory = temporary_dir().expect("a directory");
         let progress = directory.path().join("progress").display().to_string();
         let args = join_args(&endpoints, &["--progress", &progress]);
-        assert_refused(&args, "consume:mails");
+        assert_refused_in_advance(&args, "consume:mails");
         assert_eq!(counts(to), [0, 0, 0]);
 
         // If the target tube has a ready job, the import cannot test its `consume` permission in
@@ -165,7 +172,7 @@ fn a_refused_put_or_pause_ends_the_import() {
         .expect("a pause");
     let endpoints = from_to_args(from, to);
     let only = |name| join_args(&endpoints, &["--tube", name]);
-    assert_refused(&join_args(&endpoints, &[]), "produce:foreign");
+    assert_refused_in_advance(&join_args(&endpoints, &[]), "produce:foreign");
     assert_refused(&only("visible"), "produce:visible");
     assert_refused(&only("paused"), "admin:paused");
     assert_eq!(counts(to), [0, 0, 0]);
@@ -173,6 +180,18 @@ fn a_refused_put_or_pause_ends_the_import() {
     let outcome = run_import(&only("mails"));
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     assert_eq!((counts(from), counts(to)), ([3, 0, 0], [1, 0, 0]));
+}
+
+#[test]
+fn a_refused_put_costs_only_one_job_an_attempt() {
+    let old = beanstalkd(&[]);
+    let new = restricted_node(&["read:default"]);
+    put_ready_jobs(old.address(), 100);
+    let endpoints = from_to_args(old.address(), new.address(0));
+    let outcome = run_import(&join_args(&endpoints, &[]));
+    assert_eq!(outcome.code, Some(1), "{outcome:?}");
+    assert!(outcome.stderr.contains("gives back 1 job "), "{outcome:?}");
+    assert_eq!(attempts(old.address(), 100).iter().sum::<u32>(), 1);
 }
 
 #[test]
