@@ -60,7 +60,10 @@ pub(crate) fn command() -> Command {
     }
     let _ = write!(
         template,
-        "\n{header}Options:{header:#}\n{{options}}\n\nRun `trellis help COMMAND` for options and examples."
+        "\n{header}Options:{header:#}\n{{options}}\n\nRun `trellis help COMMAND` for options and examples.\n\n\
+         {header}First steps:{header:#}\n  \
+         {literal}trellis local{literal:#}    Try a cluster on this machine\n  \
+         {literal}trellis import{literal:#}   Bring the jobs of a beanstalkd into a cluster"
     );
     command.help_template(template)
 }
@@ -146,6 +149,16 @@ mod tests {
         for line in help.lines() {
             assert!(line.chars().count() <= 80, "{line}");
         }
+    }
+
+    #[test]
+    fn the_overview_ends_with_the_first_steps() {
+        let help = command().render_long_help().to_string();
+        let (_, steps) = help.split_once("First steps:\n").expect(&help);
+        let commands = steps
+            .lines()
+            .filter_map(|line| line.split_whitespace().nth(1));
+        assert_eq!(commands.collect::<Vec<_>>(), ["local", "import"]);
     }
 
     #[test]
