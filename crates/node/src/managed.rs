@@ -72,6 +72,7 @@ pub trait ManagedCommand {
         }
         match reply {
             SessionReply::Draining => Err(CommandError::Draining),
+            SessionReply::WrongGroup => Err(QueueError::WrongGroup.into()),
             reply => Self::reply(reply).ok_or(CommandError::UnexpectedReply),
         }
     }

@@ -376,6 +376,8 @@ fn late_arrivals_are_copied_and_do_not_replace_the_settings() {
         let list = shell.ok("group list").out;
         list.contains("being placed").then_some(()).ok_or(list)
     });
+    let held_back = shell.run("tubes put blocker 1", "");
+    assert!(held_back.err.contains("being assigned"), "{held_back:?}");
     worker.request(&Request::Delete(running)).expect("a delete");
     wait_until("the deletion of the copied job", || {
         let queue = shell.get("a.mail");
@@ -386,6 +388,9 @@ fn late_arrivals_are_copied_and_do_not_replace_the_settings() {
     shell.ok("queues send a.mail 2");
     shell.ok("tubes clear blocker --yes");
     Outcome::wait_for(blocker).expect_exit(0, "now belongs");
+    // The command may have requested its placement just before it died. That request holds back
+    // puts until it is rolled back, and this one waits behind it.
+    shell.ok("tubes place blocker --group 1");
     shell.ok("queues set a.mail --max-retries 1 --processing-timeout 60");
     shell.ok("tubes put a.mail 3 --ttr 60");
     shell.ok("tubes put a.new 4");
