@@ -341,8 +341,8 @@ fn compat_lists_every_difference_with_its_reason() {
             DifferenceKind::Deliberate => "deliberate",
             DifferenceKind::Version => "version",
         };
-        let row = format!("| {} | {} |", difference.name, difference.reason);
-        println!("{kind}: {row}");
+        let row = format!("- {}.", difference.reason);
+        println!("{kind} {} {row}", difference.name);
         if !compat.contains(&row) {
             missing.push(row);
         }

@@ -1,4 +1,4 @@
-//! The table of memory sizes in `docs/operations/capacity.md`.
+//! The tables of memory sizes in `docs/operations/capacity.md` and `docs/internals/design.md`.
 
 use std::array;
 
@@ -13,6 +13,8 @@ pub(super) const HEADER: [&str; 7] = [
     "8 GiB",
     "16 GiB",
 ];
+/// The first rows say how many jobs fit. The others are the sizes of buffers.
+pub(super) const JOB_ROWS: usize = 3;
 const MEMORY_MIB: [u64; 6] = [256, 1_024, 2_048, 4_096, 8_192, 16_384];
 /// What the state machine counts for a message without a key or labels.
 const MESSAGE_BYTES: u64 = 832;

@@ -62,7 +62,7 @@ pub struct Script {
 pub struct Difference {
     /// Whether the difference is deliberate or due to beanstalkd's version.
     pub kind: DifferenceKind,
-    /// The short name under which `docs/reference/beanstalkd-compatibility.md` lists it.
+    /// The short name by which scripts refer to it.
     pub name: String,
     /// The explanation. It is empty if another script gives it.
     pub reason: String,
