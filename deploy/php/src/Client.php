@@ -97,8 +97,12 @@ final class Client
         if ($response->code() === 'queue_not_found') {
             $this->converter->forget($queue);
         }
-        if (!$response->isSuccess()) {
-            $this->log->error("lost a report to $path: $response->description");
+        // The last segment tells reports from other requests, which can succeed while reports fail.
+        $subject = basename($path) . " $queue";
+        if ($response->isSuccess()) {
+            $this->log->resolve($subject);
+            return;
         }
+        $this->log->once($subject, $response->cause(), "lost a report to $path: $response->description");
     }
 }

@@ -23,8 +23,6 @@ final class Converter
     private array $converted = [];
     /** @var array<string, float> The time of the next attempt for each unconverted tube. */
     private array $retryAt = [];
-    /** @var array<string, int> The HTTP status that was last logged for each unconverted tube. */
-    private array $logged = [];
     /** After a slow failure, all tubes wait. A worker with ten tubes would otherwise wait ten times. */
     private float $pausedUntil = 0.0;
 
@@ -86,7 +84,11 @@ final class Converter
         $response = $this->nodes->post(Path::queue($queue) . '/convert', '', self::REQUEST_SECONDS);
         if ($response->isSuccess()) {
             $this->converted[$queue] = $start;
-            unset($this->retryAt[$queue], $this->logged[$queue]);
+            unset($this->retryAt[$queue]);
+            $this->log->resolve("convert $queue");
+            if ($response->objection() !== null) {
+                $this->log->once("settings $queue", $response->objection(), $response->objection());
+            }
             return;
         }
         $now = $this->clock->seconds();
@@ -95,9 +97,7 @@ final class Converter
         if ($now - $start > self::SLOW_SECONDS) {
             $this->pausedUntil = $now + self::RETRY_SECONDS;
         }
-        if (($this->logged[$queue] ?? null) !== $response->status) {
-            $this->logged[$queue] = $response->status;
-            $this->log->error("could not convert the tube $queue (run trellis:check): $response->description");
-        }
+        $message = "could not convert the tube $queue (run trellis:check): $response->description";
+        $this->log->once("convert $queue", $response->cause(), $message);
     }
 }

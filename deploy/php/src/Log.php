@@ -7,21 +7,36 @@ namespace Trellis;
 use Closure;
 use Throwable;
 
-/** Writes to the application's log, and lets no exception reach the worker. */
+/** Writes each problem to the application's log once, and lets no exception reach the worker. */
 final class Log
 {
+    /** @var array<string, array<string, true>> The causes that were logged, by subject. */
+    private array $logged = [];
+
     /** @param Closure(string): mixed $write */
     public function __construct(private readonly Closure $write)
     {
     }
 
-    public function error(string $message): void
+    /** `$subject` and `$cause` identify the problem, because its message can differ for each job. */
+    public function once(string $subject, string $cause, string $message): void
     {
-        try {
-            ($this->write)("Trellis: $message");
-        } catch (Throwable) {
-            error_log("Trellis: $message");
+        if (isset($this->logged[$subject][$cause])) {
+            return;
         }
+        $this->logged[$subject][$cause] = true;
+        $line = "Trellis: $message (repetitions are not logged)";
+        try {
+            ($this->write)($line);
+        } catch (Throwable) {
+            error_log($line);
+        }
+    }
+
+    /** Notes that the problems of `$subject` have ended, so that the next one is logged. */
+    public function resolve(string $subject): void
+    {
+        unset($this->logged[$subject]);
     }
 
     /** Runs `$action`, and logs any exception after the words `$problem`. */
@@ -30,7 +45,7 @@ final class Log
         try {
             $action();
         } catch (Throwable $error) {
-            $this->error("$problem: {$error->getMessage()}");
+            $this->once($problem, $error::class . $error->getCode(), "$problem: {$error->getMessage()}");
         }
     }
 }

@@ -19,8 +19,10 @@ final class CheckTest extends TestCase
     public function testTheServerIsJudgedByItsGreetingAndStats(): void
     {
         $stats = ['trellis-node' => 'one', 'trellis-feature-level' => '4', 'max-job-size' => '1048576'];
+        $stats['version'] = 'trellis 0.7.0';
         $cases = [
             ['UNKNOWN_COMMAND', $stats, '/^(ok .*\n){3}exit 0/'],
+            ['UNKNOWN_COMMAND', ['version' => 'trellis 0.6.0'] + $stats, '/not checked +queue .*\nexit 0/'],
             ['WELCOME', $stats, '/PROBLEM +proxy .*trellis proxy.*exit 1/s'],
             ['UNAVAILABLE', ['draining' => 'true'] + $stats, '/^PROBLEM +connection .*\nPROBLEM +proxy/'],
             ['UNKNOWN_COMMAND', ['trellis-feature-level' => '3'] + $stats, '/not checked +proxy/'],
@@ -49,6 +51,13 @@ final class CheckTest extends TestCase
             $pattern = "~^PROBLEM .* high, low at http://a, http://b, http://c: HTTP $status.*$fix.*\nexit 1~";
             self::assertApiCheck($pattern, $cluster, ['high', 'low']);
         }
+    }
+
+    public function testAnObjectionOfAnyNodeIsAProblem(): void
+    {
+        $cluster = new FakeCluster();
+        $cluster->answers['http://b'] = [200, '{"converted": false, "objection": "mail drops jobs"}'];
+        self::assertApiCheck('/^(ok +token .*\n){3}PROBLEM +queue +mail drops jobs\nexit 1/', $cluster);
     }
 
     public function testEveryUrlMustBeTrellisAndNothingIsConverted(): void

@@ -57,6 +57,25 @@ final class ClientTest extends TestCase
         self::assertCount(1, $this->log);
     }
 
+    public function testAnObjectionIsLoggedOnce(): void
+    {
+        $this->cluster->answers['convert'] = [200, '{"converted": false, "objection": "mail drops jobs"}'];
+        for (; $this->cluster->now < 900; $this->cluster->now += 300) {
+            $this->client->converter->convertIfDue('mail');
+        }
+        self::assertCount(3, $this->cluster->requests);
+        self::assertCount(1, $this->log);
+    }
+
+    public function testAnExceptionThatNamesEachJobIsLoggedOnce(): void
+    {
+        $log = new Log(fn (string $line) => $this->log[] = $line);
+        foreach (['failed_jobs', 'failed_jobs', 'tenant'] as $job => $problem) {
+            $log->guard($problem, fn () => throw new RuntimeException("job $job"));
+        }
+        self::assertCount(2, $this->log);
+    }
+
     public function testADeletedQueueIsConvertedAgain(): void
     {
         $this->convert('mail');
@@ -128,9 +147,10 @@ final class ClientTest extends TestCase
         self::assertSame([5.0, 0.5, 0.5], [$this->report(), $this->report(), $this->report()]);
         $this->cluster->frozen = [];
         $this->report();
-        self::assertCount(3, preg_grep('/^Trellis: lost a report/', $this->log));
+        self::assertCount(1, preg_grep('/^Trellis: lost a report/', $this->log));
         $this->cluster->freeze();
         self::assertSame(5.0, $this->report());
+        self::assertCount(2, $this->log);
     }
 
     public function testAnotherWebServerDoesNotSwallowAReport(): void

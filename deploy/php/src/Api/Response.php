@@ -34,6 +34,18 @@ final class Response
         return is_string($this->body['code'] ?? null) ? $this->body['code'] : null;
     }
 
+    /** Returns what the failures of one kind have in common. */
+    public function cause(): string
+    {
+        return "$this->status {$this->code()}";
+    }
+
+    /** Returns why an existing queue would drop jobs or keep no failures. Nodes before 0.7.0 never say. */
+    public function objection(): ?string
+    {
+        return is_string($this->body['objection'] ?? null) ? $this->body['objection'] : null;
+    }
+
     /** A bare 200 is not enough, because a wrong URL can lead to any web server. */
     public function isSuccess(): bool
     {

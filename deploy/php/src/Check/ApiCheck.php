@@ -15,6 +15,9 @@ final class ApiCheck
     private const REQUEST_SECONDS = 5.0;
     private const STATUS_ADVICE = 'Run `trellis status` on that node, and try again';
 
+    /** @var array<string, string> Why a queue's settings do not suit a framework, by its name. */
+    private array $objections = [];
+
     public function __construct(
         private readonly Findings $findings,
         private readonly Settings $settings,
@@ -32,6 +35,9 @@ final class ApiCheck
             return;
         }
         $this->checkNodes($this->trimNames($queues));
+        foreach ($this->objections as $objection) {
+            $this->findings->add(Verdict::Problem, 'queue', $objection);
+        }
         foreach (array_filter($queues, $this->settings->excludes(...)) as $queue) {
             $text = "TRELLIS_CONVERT_EXCLUDE matches $queue. While it is a plain tube, its failures are not recorded";
             $this->findings->add(Verdict::Unchecked, 'conversion', $text);
@@ -138,6 +144,9 @@ final class ApiCheck
             return null;
         }
         $response = $this->http->post($url, Path::queue($queue) . '/convert?dry_run=true', '', self::REQUEST_SECONDS);
+        if ($response->objection() !== null) {
+            $this->objections[$queue] = $response->objection();
+        }
         return $response->isSuccess() ? null : $response;
     }
 

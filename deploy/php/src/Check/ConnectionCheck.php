@@ -13,6 +13,8 @@ final class ConnectionCheck
     private const DEFAULT_SIZE_LIMIT = 65535;
     /** Below this feature level, a proxy only relays bytes, and cannot be told from a node. */
     private const PROXY_LEVEL = 4;
+    /** Older nodes do not object to a queue's settings, and a worker's token cannot read them. */
+    private const OBJECTION_VERSION = '0.7';
 
     /**
      * @param string $setting Where the application sets the address.
@@ -49,6 +51,11 @@ final class ConnectionCheck
         }
         $this->judgeProxy($server);
         $this->judgeSizeLimit((int) $stats['max-job-size']);
+        if (version_compare(str_replace('trellis ', '', $stats['version'] ?? '0'), self::OBJECTION_VERSION, '<')) {
+            $text = 'nodes before 0.7.0 do not say whether a queue drops jobs or keeps no failures. '
+                . 'See its retry limit and history with `trellis queues stats NAME`';
+            $this->findings->add(Verdict::Unchecked, 'queue', $text);
+        }
     }
 
     private function fail(string $advice): void

@@ -18,7 +18,6 @@ use Trellis\Check\Verdict;
 final class CheckCommand extends Command
 {
     private const DEFAULT_TIMEOUT = 60;
-    private const DEFAULT_RETRY_AFTER = 60;
 
     /** @var string */
     protected $signature = 'trellis:check
@@ -32,7 +31,8 @@ final class CheckCommand extends Command
     public function handle(): int
     {
         $findings = new Findings(fn (string $line) => $this->output->writeln($line, OutputInterface::OUTPUT_RAW));
-        $this->check($findings, (string) ($this->argument('connection') ?? config('queue.default')));
+        $name = (string) ($this->argument('connection') ?? config('queue.default'));
+        $this->check($findings, Connections::source($name));
         if ($findings->exitCode() !== 0 && $this->laravel->configurationIsCached()) {
             $this->line('The configuration is cached. After a change, run `php artisan config:cache`.');
         }
@@ -57,7 +57,8 @@ final class CheckCommand extends Command
         $connection->run(str_starts_with($host, 'unix:') ? $host : "$host:$port");
         $queues = explode(',', (string) ($this->option('queue') ?: $config['queue'] ?? 'default'));
         (new ApiCheck($findings, $settings, new CurlHttp($settings)))->run($queues);
-        $this->checkTimeouts($findings, $name, (int) ($config['retry_after'] ?? self::DEFAULT_RETRY_AFTER));
+        FailedJobsCheck::run($findings);
+        $this->checkTimeouts($findings, $name, Connections::retryAfter($name));
         $this->listOtherConnections($findings, $name);
     }
 

@@ -9,6 +9,19 @@ use Trellis\Settings;
 /** Finds the queue connections that lead to Trellis. */
 final class Connections
 {
+    /** Returns the connection from which a worker of `$name` takes its jobs. For `failover`, that is its first. */
+    public static function source(string $name): string
+    {
+        $connection = config("queue.connections.$name");
+        $isFailover = ($connection['driver'] ?? null) === 'failover';
+        return $isFailover ? (string) ($connection['connections'][0] ?? $name) : $name;
+    }
+
+    public static function retryAfter(string $name): int
+    {
+        return (int) (config("queue.connections.$name.retry_after") ?? Connector::DEFAULT_RETRY_AFTER);
+    }
+
     /** Returns null for any other connection. A connection's entry `trellis` overrides the variables. */
     public static function settings(string $name): ?Settings
     {

@@ -6,32 +6,42 @@ namespace Trellis\Laravel;
 
 use Closure;
 use Illuminate\Contracts\Queue\Job;
+use Illuminate\Foundation\Bootstrap\HandleExceptions;
 use Illuminate\Queue\Events\JobExceptionOccurred;
 use Illuminate\Queue\Events\JobFailed;
+use Illuminate\Queue\Events\JobProcessed;
 use Illuminate\Queue\Events\JobProcessing;
 use Illuminate\Queue\Events\JobTimedOut;
 use Illuminate\Queue\Events\Looping;
 use Illuminate\Queue\TimeoutExceededException;
+use Throwable;
 use Trellis\Client;
+use Trellis\FatalError;
 use Trellis\Log;
 use Trellis\Report;
+use Trellis\Shutdown;
 
-/** Converts a worker's tubes and reports its failures. */
+/** Converts a worker's tubes, reports its failures, and postpones a job that ends it. */
 final class WorkerListener
 {
     private readonly Log $log;
     /** @var array<string, Client> By the name of the connection. */
     private array $clients = [];
+    private readonly Shutdown $shutdown;
+    /** The job from Trellis that the worker has started last, unless it has returned. */
+    private ?Job $current = null;
 
     public function __construct()
     {
         $this->log = new Log(fn (string $message) => logger()->error($message));
+        $this->shutdown = new Shutdown(HandleExceptions::class, $this->afterFatalError(...));
     }
 
     public function betweenJobs(Looping $event): void
     {
         $this->flush();
-        $this->guard($event->connectionName, 'could not convert a tube', function (Client $client) use ($event): void {
+        $connection = Connections::source((string) $event->connectionName);
+        $this->guard($connection, 'could not convert a tube', function (Client $client) use ($event): void {
             $client->converter->retryFailed();
             foreach (array_filter(explode(',', (string) $event->queue)) as $queue) {
                 $client->converter->convertIfNew($queue);
@@ -42,7 +52,12 @@ final class WorkerListener
     public function beforeJob(JobProcessing $event): void
     {
         $job = $event->job;
-        $connection = $event->connectionName;
+        // The event names the worker's connection, which can be a `failover` connection.
+        $connection = $job->getConnectionName();
+        $this->guard($connection, 'could not watch for fatal errors', function () use ($job): void {
+            $this->current = $job;
+            $this->shutdown->watch();
+        });
         // `queue:work --once` and `queue:listen` do not raise the event `Looping`.
         $this->guard($connection, 'could not convert a tube', function (Client $client) use ($job): void {
             if ($client->converter->isDue($job->getQueue())) {
@@ -52,20 +67,41 @@ final class WorkerListener
         $this->guard($connection, 'could not update failed_jobs', fn () => $this->forgetFailure($job));
     }
 
+    public function afterJob(JobProcessed $event): void
+    {
+        // A job can run others through the connection `sync`.
+        if ($event->job === $this->current) {
+            $this->current = null;
+        }
+    }
+
     public function afterFailure(JobFailed|JobExceptionOccurred|JobTimedOut $event): void
     {
         $job = $event->job;
-        $this->guard($event->connectionName, 'lost a report', function (Client $client) use ($event, $job): void {
+        $this->guard($job->getConnectionName(), 'lost a report', function (Client $client) use ($event, $job): void {
             // A report would mark a deleted job as failed, and could blame the next attempt of a released one.
             if ($job->isDeletedOrReleased() && !$event instanceof JobFailed) {
                 return;
             }
-            $error = $event->exception ?? TimeoutExceededException::forJob($job);
-            $report = new Report(class_basename(get_debug_type($error)), $error);
+            $report = self::describe($event->exception ?? TimeoutExceededException::forJob($job));
             // At `JobFailed`, Laravel has deleted the job, but has not yet written it to `failed_jobs`.
             $send = $event instanceof JobFailed ? $client->reportOrDefer(...) : $client->report(...);
             $this->withoutTimeout(fn () => $send($job->getQueue(), (string) $job->getJobId(), $report));
         });
+    }
+
+    /**
+     * After a timeout or a fatal error, the end of the connection would return the job at once, and it would end the
+     * next worker too. With Redis, it waits for `retry_after`.
+     */
+    public function beforeExit(): void
+    {
+        $job = $this->unfinishedJob();
+        if ($job !== null) {
+            $release = fn () => $job->release(Connections::retryAfter($job->getConnectionName()));
+            $this->log->guard('could not postpone a job', $release);
+        }
+        $this->flush();
     }
 
     public function flush(): void
@@ -73,6 +109,31 @@ final class WorkerListener
         foreach ($this->clients as $client) {
             $this->log->guard('lost a report', $client->flush(...));
         }
+    }
+
+    private function afterFatalError(FatalError $error): void
+    {
+        // Laravel's handler for the timeout would give up on the job, or kill the worker before the release.
+        $this->withoutTimeout(function () use ($error): void {
+            $job = $this->unfinishedJob();
+            if ($job !== null) {
+                $this->guard($job->getConnectionName(), 'lost a report', function (Client $client) use ($job, $error) {
+                    $client->report($job->getQueue(), (string) $job->getJobId(), self::describe($error));
+                });
+            }
+            $this->beforeExit();
+        });
+    }
+
+    private function unfinishedJob(): ?Job
+    {
+        $job = $this->current;
+        return $job === null || $job->isDeletedOrReleased() || $job->hasFailed() ? null : $job;
+    }
+
+    private static function describe(Throwable $error): Report
+    {
+        return new Report(class_basename(get_debug_type($error)), $error, root: base_path());
     }
 
     /** @param Closure(Client): mixed $action Runs only if the connection leads to Trellis. */

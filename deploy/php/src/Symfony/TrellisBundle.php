@@ -21,8 +21,14 @@ final class TrellisBundle extends Bundle implements CompilerPassInterface
             '%env(default::TRELLIS_CA_FILE)%',
             '%env(default::TRELLIS_CONVERT_EXCLUDE)%',
         ]);
+        $container->register(TransportFactory::class)->addTag('messenger.transport_factory', ['priority' => 1]);
         $container->register(WorkerListener::class)
-            ->setArguments([new Reference(Settings::class), new Reference('logger')])
+            ->setArguments([
+                new Reference(Settings::class),
+                new Reference('logger'),
+                new Reference(TransportFactory::class),
+                '%kernel.project_dir%',
+            ])
             ->addTag('kernel.event_subscriber');
         $container->register(CheckCommand::class)
             ->setArguments([new Reference(Settings::class), []])

@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Trellis\Symfony;
 
 use Psr\Log\LoggerInterface;
+use Symfony\Component\ErrorHandler\ErrorHandler;
 use Symfony\Component\EventDispatcher\EventSubscriberInterface;
 use Symfony\Component\Messenger\Bridge\Beanstalkd\Transport\BeanstalkdReceivedStamp;
 use Symfony\Component\Messenger\Envelope;
@@ -17,11 +18,13 @@ use Symfony\Component\Messenger\Exception\HandlerFailedException;
 use Symfony\Component\Messenger\Stamp\SerializerStamp;
 use Trellis\Api\Path;
 use Trellis\Client;
+use Trellis\FatalError;
 use Trellis\Log;
 use Trellis\Report;
 use Trellis\Settings;
+use Trellis\Shutdown;
 
-/** Converts a worker's tubes and reports its failures. */
+/** Converts a worker's tubes, reports its failures, and postpones a message that ends it. */
 final class WorkerListener implements EventSubscriberInterface
 {
     /** Holds the path of a failed job. Messages from the listener in the manual of 0.5.0 have it too. */
@@ -29,9 +32,17 @@ final class WorkerListener implements EventSubscriberInterface
 
     private readonly Log $log;
     private readonly Client $client;
+    private readonly Shutdown $shutdown;
+    /** @var array<string, WorkerMessageReceivedEvent> The unfinished messages. A batch handler holds several. */
+    private array $unfinished = [];
 
-    public function __construct(Settings $settings, LoggerInterface $logger)
-    {
+    public function __construct(
+        Settings $settings,
+        LoggerInterface $logger,
+        private readonly TransportFactory $transports,
+        private readonly string $root,
+    ) {
+        $this->shutdown = new Shutdown(ErrorHandler::class, $this->afterFatalError(...));
         $this->log = new Log($logger->error(...));
         $this->client = new Client($settings, $this->log);
     }
@@ -57,6 +68,8 @@ final class WorkerListener implements EventSubscriberInterface
 
     public function betweenMessages(): void
     {
+        // Another listener can tell the worker to skip a message, which then gets no further event.
+        $this->unfinished = array_filter($this->unfinished, fn ($event) => $event->shouldHandle());
         $this->flush();
         $this->log->guard('could not convert a tube', $this->client->converter->retryFailed(...));
     }
@@ -65,6 +78,8 @@ final class WorkerListener implements EventSubscriberInterface
     {
         $job = $event->getEnvelope()->last(BeanstalkdReceivedStamp::class);
         if ($job !== null) {
+            $this->unfinished[Path::job($job->getTube(), $job->getId())] = $event;
+            $this->shutdown->watch();
             $convert = fn () => $this->client->converter->convertIfDue($job->getTube());
             $this->log->guard('could not convert a tube', $convert);
         }
@@ -72,6 +87,7 @@ final class WorkerListener implements EventSubscriberInterface
 
     public function afterFailure(WorkerMessageFailedEvent $event): void
     {
+        $this->finish($event->getEnvelope());
         $job = $event->getEnvelope()->last(BeanstalkdReceivedStamp::class);
         if ($job !== null) {
             $this->log->guard('lost a report', fn () => $this->report($event, $job));
@@ -80,6 +96,7 @@ final class WorkerListener implements EventSubscriberInterface
 
     public function afterSuccess(WorkerMessageHandledEvent $event): void
     {
+        $this->finish($event->getEnvelope());
         $this->log->guard('lost a report', function () use ($event): void {
             // The path comes from a message, so it must not choose where the token is sent.
             $path = self::context($event->getEnvelope())[self::FAILED_JOB] ?? '';
@@ -87,6 +104,28 @@ final class WorkerListener implements EventSubscriberInterface
                 $this->client->supersede(rawurldecode($parts[1]), $parts[2]);
             }
         });
+    }
+
+    private function finish(Envelope $envelope): void
+    {
+        $job = $envelope->last(BeanstalkdReceivedStamp::class);
+        if ($job !== null) {
+            unset($this->unfinished[Path::job($job->getTube(), $job->getId())]);
+        }
+    }
+
+    /** The end of the connection would return the messages at once, and they would end the next worker too. */
+    private function afterFatalError(FatalError $error): void
+    {
+        $report = new Report('FatalError', $error, root: $this->root);
+        foreach ($this->unfinished as $event) {
+            $job = $event->getEnvelope()->last(BeanstalkdReceivedStamp::class);
+            $transport = $this->transports->find($event->getReceiverName());
+            $this->log->guard('lost a report', fn () => $this->client->report($job->getTube(), $job->getId(), $report));
+            $postpone = fn () => $transport?->postpone($job->getId(), $event->getEnvelope());
+            $this->log->guard('could not postpone a message', $postpone);
+        }
+        $this->flush();
     }
 
     private function report(WorkerMessageFailedEvent $event, BeanstalkdReceivedStamp $job): void
@@ -104,7 +143,7 @@ final class WorkerListener implements EventSubscriberInterface
             $error = $error->getPrevious() ?? $error;
         }
         // Messenger has sent the copy for a retry, but has not deleted the original. After a long wait, both would run.
-        $report = new Report(get_debug_type($error), $error, !$givesUp);
+        $report = new Report(get_debug_type($error), $error, !$givesUp, $this->root);
         $this->client->reportOrDefer($job->getTube(), $job->getId(), $report);
     }
 

@@ -17,7 +17,7 @@ namespace App\Testing {
     use Symfony\Component\Messenger\Event\{WorkerMessageHandledEvent, WorkerMessageReceivedEvent};
     use Symfony\Component\Messenger\Exception\RecoverableMessageHandlingException;
     use Symfony\Component\Messenger\MessageBusInterface;
-    use Symfony\Component\Messenger\Stamp\TransportNamesStamp;
+    use Symfony\Component\Messenger\Stamp\{DelayStamp, TransportNamesStamp};
 
     #[AsCommand('fates:send')]
     final class Fates
@@ -35,7 +35,11 @@ namespace App\Testing {
         #[AsMessageHandler]
         public function handle(\Fate $message): void
         {
-            attempt(fn () => throw new RecoverableMessageHandlingException('not yet'));
+            attempt(
+                $message,
+                fn () => throw new RecoverableMessageHandlingException('not yet'),
+                fn (int $seconds) => $this->bus->dispatch(new \Success(), [new TransportNamesStamp('emails'), new DelayStamp($seconds * 1000)]),
+            );
         }
 
         #[AsEventListener(WorkerMessageReceivedEvent::class)]

@@ -13,7 +13,7 @@ abstract class Fate implements ShouldQueue
 
     public function handle(): void
     {
-        attempt($this->release(...));
+        attempt($this, $this->release(...), fn (int $seconds) => Queue::later($seconds, new Success()));
     }
 }
 

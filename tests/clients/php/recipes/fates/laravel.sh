@@ -9,10 +9,12 @@ send() { php artisan fates:send "$@"; }
 # work OUTCOME ATTEMPTS [OPTION...]
 work() { OUTCOME=$1 timeout 60 php artisan queue:work --tries=3 --sleep=0 --max-jobs="$2" "${@:3}"; }
 
-# The worker kills itself after each timeout. Laravel gives up at the second.
+# The worker kills itself after each timeout. The job then waits for `retry_after`, and Laravel gives up at the second.
 time_out() {
     send "$1"
-    for _ in 1 2; do work hang 1 --tries=2 --timeout=2 || test $? = 137; done
+    work hang 1 --tries=2 --timeout=2 || test $? = 137
+    trellis queues retry emails --state delayed --yes
+    work hang 1 --tries=2 --timeout=2 || test $? = 137
 }
 
 list_failed() { php artisan fates:failed; }

@@ -86,10 +86,12 @@ pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
     shell.run(SKELETON);
     write_boot_method(shell, "");
     shell.write("routes/console.php", "");
+    let check = shell.try_run("php artisan trellis:check");
+    assert_contains(&check.expect_err("a missing table"), "read failed_jobs");
+    shell.run("php artisan migrate:tables");
     page.run(shell, "trellis:check");
     page.save(shell, "app/Jobs/SendMail.php");
     page.save(shell, "routes/console.php");
-    shell.run("php artisan migrate:tables");
     page.run(shell, "mail:send");
     servers
 }
@@ -108,7 +110,7 @@ fn notify_and_check(shell: &Shell) {
     slack.wait_for_output("started");
     shell.run("echo LOG_SLACK_WEBHOOK_URL=http://127.0.0.1:8080 >>.env");
     shell.run("php artisan mail:send '<nobody>'; php artisan queue:work --max-jobs=2");
-    slack.wait_for_output("SendMail failed: invalid address: &lt;nobody&gt;");
+    slack.wait_for_output("SendMail failed: InvalidArgumentException http");
 
     shell.run(r#"sh "$TESTS"/clients/php/recipes/deferred.sh"#);
 

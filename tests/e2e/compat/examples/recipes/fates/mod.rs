@@ -3,6 +3,7 @@
 //! framework.
 
 mod application;
+mod disruptions;
 mod reports;
 mod tally;
 mod views;

@@ -51,7 +51,7 @@ pub(super) fn check_delivery(app: &Application<'_>) {
         for part in [
             ERROR,
             "jobs.php:",
-            "#0 ",
+            "in libraries",
             "Caused by LogicException: the key",
         ] {
             assert_contains(&attempt["full_error"].to_string(), part);
@@ -65,7 +65,8 @@ pub(super) fn check_delivery(app: &Application<'_>) {
     assert_eq!(app.successes("SuccessAfterRetries"), 2);
     assert_eq!(app.run("list_failed"), "GivenUp\nGivenUp\n");
     let log = app.run("show_log");
-    assert_eq!(log.matches("Trellis: lost a report").count(), 4, "{log}");
+    // Each of the two workers that lose reports logs that once.
+    assert_eq!(log.matches("Trellis: lost a report").count(), 2, "{log}");
     assert_contains(&log, "HTTP 401");
     assert_contains(&log, "could not convert");
     let check = app.run("if check_setup --timeout=90; then exit 1; fi");

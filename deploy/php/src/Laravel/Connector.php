@@ -1,0 +1,30 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Trellis\Laravel;
+
+use Illuminate\Queue\BeanstalkdQueue;
+use Illuminate\Queue\Connectors\BeanstalkdConnector;
+use Trellis\Limits;
+
+/** Takes the place of Laravel's connector for the driver `beanstalkd`. */
+final class Connector extends BeanstalkdConnector
+{
+    public const DEFAULT_RETRY_AFTER = 60;
+
+    /** @param array<string, mixed> $config */
+    public function connect(array $config): BeanstalkdQueue
+    {
+        if (($config['trellis'] ?? null) === false) {
+            return parent::connect($config);
+        }
+        return new TrellisQueue(
+            $this->pheanstalk($config),
+            $config['queue'],
+            Limits::number('retry_after', (int) ($config['retry_after'] ?? self::DEFAULT_RETRY_AFTER)),
+            $config['block_for'] ?? 0,
+            $config['after_commit'] ?? null,
+        );
+    }
+}
