@@ -38,4 +38,8 @@ pub struct ConversionQuery {
 pub struct Conversion {
     /// False if it already was a queue, in which case nothing has changed.
     pub converted: bool,
+    /// Present if the existing queue drops jobs at its retry limit, or has no history and so keeps
+    /// no failed jobs. The text names the command that corrects the settings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub objection: Option<String>,
 }

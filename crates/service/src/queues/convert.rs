@@ -3,19 +3,24 @@
 use bytes::Bytes;
 use trellis_api::{
     Code, Problem, Request,
-    conversion::{Conversion, default_policy},
+    conversion::{Conversion, HISTORY_DEFAULT_S, default_policy},
     permissions::Permission,
     routes,
     tokens::Access,
 };
 use trellis_queue::{
     Feature, Machine,
-    managed::{QueueError, SetQueue},
+    managed::{Policy, QueueError, SetQueue},
 };
 use trellis_types::{TubeName, limits};
 
 use super::{settings::ATTEMPTS_MAX, share::claim_tube};
 use crate::{auth::access::Caller, context::Context, local::LocalQueues};
+
+const CONVERTED: Conversion = Conversion {
+    converted: true,
+    objection: None,
+};
 
 pub(crate) async fn convert(
     cx: &Context<'_>,
@@ -24,21 +29,53 @@ pub(crate) async fn convert(
     let name = &request.path;
     for _ in 0..ATTEMPTS_MAX {
         let Some(command) = prepare(cx.local, cx.caller, name).await? else {
-            return Ok(Conversion { converted: false });
+            let objection = cx.local.read_local(|replica| {
+                let (config, _) = replica.machine.settings(name)?;
+                objection(name, &config.policy)
+            })?;
+            return Ok(Conversion {
+                converted: false,
+                objection,
+            });
         };
+        // A token that may also produce must not exceed its share of tubes by converting.
         claim_tube(cx.local, cx.caller, name).await?;
         if request.query.dry_run {
-            return Ok(Conversion { converted: true });
+            return Ok(CONVERTED);
         }
         match cx.local.execute(command).await {
             // Another request has created this queue or reached a limit. The next check says which.
             Err(problem) if matches!(problem.code(), Code::Conflict | Code::MemoryFull) => {}
-            result => return result.map(|_| Conversion { converted: true }),
+            result => return result.map(|_| CONVERTED),
         }
     }
     Err(Problem::new(
         Code::Conflict,
         "other requests keep creating queues: try again",
+    ))
+}
+
+/// Returns why an existing queue does not suit a framework's workers. Unlike `trellis tubes
+/// convert`, it accepts a backoff, and a retry limit that keeps the job: the manual advises both
+/// for jobs that kill their worker.
+fn objection(name: &TubeName, policy: &Policy) -> Option<String> {
+    let mut faults = Vec::new();
+    let mut flags = Vec::new();
+    if policy.drops_exhausted() {
+        faults.push("drops a job at its retry limit");
+        flags.push("--max-retries unlimited --retry-delay 0 --exhausted bury".to_owned());
+    }
+    if policy.history.is_none() {
+        faults.push("keeps no failed jobs");
+        flags.push(format!("--history {HISTORY_DEFAULT_S}"));
+    }
+    if faults.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "queue {name} {}: run `trellis queues set '{name}' {}`",
+        faults.join(" and "),
+        flags.join(" ")
     ))
 }
 

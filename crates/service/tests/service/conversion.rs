@@ -67,6 +67,49 @@ fn a_conversion_needs_its_own_permission_in_every_shard() {
 }
 
 #[test]
+fn a_conversion_objects_to_a_queue_that_drops_jobs_or_keeps_no_failures() {
+    let group = Group::start();
+    let worker = group.caller(&["convert"]);
+    for request in [dry_run("new"), convert("new"), convert("new")] {
+        let result = group.call_as(&worker, request).expect("a result");
+        assert_eq!(result.objection, None);
+    }
+    // The settings, whether they drop jobs, and whether they lack history.
+    let cases = [
+        (json!({}), true, true),
+        (json!({"history_s": 60}), true, false),
+        (json!({"max_retries": null}), false, true),
+        (json!({"history_s": 60, "exhausted": "bury"}), false, false),
+        (
+            json!({"history_s": 60, "dead_letter_queue": "new"}),
+            false,
+            false,
+        ),
+        (
+            json!({"history_s": 60, "max_retries": null, "retry_delay_s": 30}),
+            false,
+            false,
+        ),
+    ];
+    for (number, (settings, drops, lacks_history)) in cases.into_iter().enumerate() {
+        let queue = format!("q{number}");
+        let put = PutQueue::request(name(&queue), body(settings));
+        group.call(put).expect("a queue");
+        for request in [dry_run(&queue), convert(&queue)] {
+            let result = group.call_as(&worker, request).expect("a result");
+            assert_eq!(
+                result.objection.is_some(),
+                drops || lacks_history,
+                "{queue}"
+            );
+            let text = result.objection.unwrap_or_default();
+            assert_eq!(text.contains("--max-retries unlimited"), drops, "{text}");
+            assert_eq!(text.contains("--history"), lacks_history, "{text}");
+        }
+    }
+}
+
+#[test]
 fn a_conversion_never_replaces_the_settings_of_a_concurrent_request() {
     let group = Group::start();
     let caller = group.caller(&["admin:q*"]);
