@@ -353,6 +353,23 @@ tests:
           - {labels: '{alertname="TrellisQueueStalled", queue="unseen"}', value: 1}
           - {labels: '{alertname="TrellisFailuresUnrecorded", queue="exports"}', value: 1}
 
+  - name: a refused report alerts for an hour, and a restart does not
+    interval: 1m
+    input_series:
+      - {series: 'trellis_refused_reports_total{job="q", instance="a", reason="no_token"}', values: 0x4 1x80}
+      - {series: 'trellis_refused_reports_total{job="q", instance="b", reason="no_token"}', values: 0x4 1x80}
+      - {series: 'trellis_refused_reports_total{job="q", instance="a", reason="not_kept"}', values: 3x4 0x80}
+    alert_rule_test:
+      - {alertname: TrellisFailuresUnrecorded, eval_time: 4m}
+      - alertname: TrellisFailuresUnrecorded
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: q, reason: no_token}
+            exp_annotations:
+              summary: Workers in q report failures that are not recorded (no_token)
+              runbook_url: docs/runbooks/TrellisFailuresUnrecorded.md
+      - {alertname: TrellisFailuresUnrecorded, eval_time: 70m}
+
   - name: the tolerance alerts if it is 0 or unknown; each job is one case
     interval: 1m
     input_series:

@@ -26,6 +26,7 @@ use crate::{
     budget::{Capacity, Permit},
     context::Context,
     local::LocalQueues,
+    report_refusals,
     routing::{
         forward::{AuthorizedRequest, release_request},
         placement::{TOKEN_GROUP, is_final_without_routing},
@@ -235,7 +236,8 @@ impl QueueService {
     }
 }
 
-/// As [`authorize`], and writes a refused administrative change to the audit log.
+/// As [`authorize`]. It also writes a refused administrative change to the audit log, and counts a
+/// refused failure report.
 fn authorize_request(
     caller: &Caller,
     head: &RawRequest,
@@ -243,7 +245,10 @@ fn authorize_request(
     route: &Route,
     queue: Option<&str>,
 ) -> Result<(), Problem> {
-    authorize(caller, route, queue).inspect_err(|_| {
+    authorize(caller, route, queue).inspect_err(|problem| {
+        if matches!(id, OperationId::ReportFailure) {
+            report_refusals::count(problem.code());
+        }
         if let Some(entry) = AuditEntry::for_head(caller, head, id) {
             entry.refuse();
         }

@@ -10,6 +10,7 @@ use std::{
 
 use serde_json::{Value, json};
 use trellis_testkit::{
+    admin::get,
     process::{Cluster, Timers, free_port},
     user::{User, text, user, user_at},
     wait_until,
@@ -81,6 +82,38 @@ fn exchange(cluster: &Cluster, request: &str) -> String {
         .read_to_string(&mut response)
         .expect("a response before the body's timeout");
     response
+}
+
+#[test]
+fn refused_failure_reports_are_counted_by_reason() {
+    let cluster = start_cluster(1);
+    let admin = user(&cluster, 0);
+    let (path, worker) = create_token(admin, "consume");
+    let (_, reader) = create_token(admin, "read");
+    let report = |bearer: &str| {
+        let body = json!({"error": "declined"});
+        post(admin, bearer, "/queues/q/messages/msg_1/report", &body).0
+    };
+    let assert_counts = |expected: [u32; 3]| {
+        let metrics = get(cluster.admin_address(0), "/metrics").expect("metrics");
+        for (reason, count) in ["no_token", "not_allowed", "not_kept"].iter().zip(expected) {
+            let line = format!("trellis_refused_reports_total{{reason=\"{reason}\"}} {count}\n");
+            assert!(metrics.contains(&line), "no {line} in {metrics}");
+        }
+    };
+    assert_eq!(post(admin, &reader, "/queues/q/pull", &json!({})).0, 403);
+    assert_counts([0, 0, 0]);
+    assert_eq!([report(&reader), report(&worker)], [403, 409]);
+    assert_counts([0, 1, 1]);
+
+    admin.expect_ok("DELETE", &path, Value::Null);
+    let pull = || post(admin, &worker, "/queues/q/pull", &json!({}));
+    wait_until("the revocation", || {
+        let response = pull();
+        (response.0 == 401).then_some(()).ok_or(response.1)
+    });
+    assert_eq!(report(&worker), 401);
+    assert_counts([1, 1, 1]);
 }
 
 #[test]

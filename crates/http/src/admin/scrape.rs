@@ -17,7 +17,7 @@ use prometheus_client::{
     registry::Registry,
 };
 use tokio::sync::Mutex;
-use trellis_service::{Budget, Overload};
+use trellis_service::{Budget, Overload, report_refusals};
 
 use super::state::AdminState;
 use crate::listener::Connection;
@@ -56,6 +56,15 @@ pub(crate) async fn metrics(
         "api_overloads",
         "HTTP requests refused for lack of capacity",
         refusals,
+    );
+    let reports = Family::<[(&str, &str); 1], Counter>::default();
+    for (reason, count) in report_refusals() {
+        reports.get_or_create(&[("reason", reason)]).inc_by(count);
+    }
+    scrape_registry.register(
+        "refused_reports",
+        "Failure reports refused for their token, or because the job is not in history",
+        reports,
     );
     scrape_registry.register(
         "sqs_requests",

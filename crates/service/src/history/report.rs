@@ -24,6 +24,7 @@ use crate::{
     local::StateView,
     messages::error_text::{full_error, shorten_error, shorten_message},
     queues::refused_reports,
+    report_refusals,
 };
 
 pub(crate) async fn report(
@@ -32,13 +33,12 @@ pub(crate) async fn report(
 ) -> Result<(), Problem> {
     let queue = request.path.0.clone();
     let result = submit_report(cx, request).await;
-    if let Err(problem) = &result
-        && matches!(
-            problem.code(),
-            Code::QueueNotFound | Code::UpgradeUnfinished
-        )
-    {
-        refused_reports::record(cx.local, &queue).await;
+    match result.as_ref().map_err(Problem::code) {
+        Ok(()) => {}
+        Err(Code::QueueNotFound | Code::UpgradeUnfinished) => {
+            refused_reports::record(cx.local, &queue).await;
+        }
+        Err(code) => report_refusals::count(code),
     }
     result
 }

@@ -222,10 +222,12 @@ groups:
           summary: The workers of queue {{ $labels.queue }} in {{ $labels.job }} do not keep up
           runbook_url: docs/runbooks/TrellisBacklogGrowing.md
       - alert: TrellisFailuresUnrecorded
-        expr: max by (namespace, job, queue) (trellis_queue_status{status="unrecorded_failures"}) == 1
+        expr: >-
+          max by (namespace, job, queue) (trellis_queue_status{status="unrecorded_failures"}) == 1
+          or sum by (namespace, job, reason) (increase(trellis_refused_reports_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: Workers report failures in the plain tube {{ $labels.queue }} in {{ $labels.job }}, which cannot record them
+          summary: Workers in {{ $labels.job }} report failures that are not recorded ({{ or $labels.reason $labels.queue }})
           runbook_url: docs/runbooks/TrellisFailuresUnrecorded.md
       - alert: TrellisDeadLettersGrowing
         expr: max by (namespace, job) (trellis_dead_letters) > max by (namespace, job) (trellis_dead_letters offset 15m)
