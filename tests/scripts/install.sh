@@ -11,7 +11,7 @@
 #   faults     test, tolerance, and the tools that inject network, clock and disk faults
 #   soak       faults, and QEMU for older processors
 #   clients    test, sqs, dashboard, nginx, the client libraries of six languages, and a browser
-#   frameworks clients, and current versions of PHP, Laravel and Symfony; fails without micromamba
+#   frameworks clients, Supervisor, and current versions of PHP, Laravel and Symfony; fails without micromamba
 #   sqs        HAProxy and the Python packages of tests/sqs
 #   sqs-tools  sqs, npm and Maven, for the further clients of `make sqs-check`; fails without micromamba
 #   dashboard  Node.js and the npm packages that check the dashboard
@@ -120,7 +120,10 @@ missing_packages() {
             # Ubuntu's package only points to a snap, so another browser is as good (CHROMIUM says where it is).
             [ -n "${CHROMIUM:-}" ] || has google-chrome || missing_tools chromium=chromium
             ;;
-        frameworks) installed debian-archive-keyring || echo debian-archive-keyring ;;
+        frameworks)
+            missing_tools supervisord=supervisor
+            installed debian-archive-keyring || echo debian-archive-keyring
+            ;;
         sqs) missing_python; missing_tools ip=iproute2 unshare=util-linux ;;
         sqs-tools)
             missing_tools node=nodejs npm=npm javac=default-jdk-headless mvn=maven

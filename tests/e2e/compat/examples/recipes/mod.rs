@@ -2,6 +2,7 @@
 
 mod fates;
 mod laravel;
+mod supervisor;
 mod symfony;
 
 use trellis_testkit::wait_until;
