@@ -14,8 +14,11 @@ use trellis_cli::{
     output::{notice, print},
     utc,
 };
-use trellis_types::limits::{BODY_BYTES_DEFAULT, BODY_BYTES_MAX};
-use trellis_wire::binlog::{Header, State, encode_job, encode_version};
+use trellis_types::{
+    JobId, Priority, TubeName,
+    limits::{BODY_BYTES_DEFAULT, BODY_BYTES_MAX},
+};
+use trellis_wire::binlog::{Header, State, encode_job, encode_update, encode_version};
 
 use crate::{
     args::ExportArgs,
@@ -70,6 +73,32 @@ pub(crate) fn export(args: &ExportArgs) -> Result<(), Failure> {
         ));
     }
     Ok(())
+}
+
+/// Returns the records of a job that was put and deleted. beanstalkd continues after the highest ID
+/// in its binlog. Without these records it would reuse the IDs of finished jobs, which an
+/// application may have stored.
+fn deleted_job(job: JobId) -> BytesMut {
+    let mut header = Header {
+        job,
+        priority: Priority(0),
+        delay_ns: 0,
+        ttr_ns: 1_000_000_000,
+        body_bytes: 0,
+        created_ns: 0,
+        deadline_ns: 0,
+        reserves: 0,
+        timeouts: 0,
+        releases: 0,
+        buries: 0,
+        kicks: 0,
+        state: State::Ready,
+    };
+    let mut records = BytesMut::new();
+    encode_job(&header, &TubeName::default_tube(), &[], &mut records);
+    header.state = State::Deleted;
+    encode_update(&header, &mut records);
+    records
 }
 
 fn write_failure(dir: &Path, error: &io::Error) -> Failure {
@@ -129,6 +158,13 @@ impl<'a> BinlogWriter<'a> {
             record.clear();
             encode_job(&header, &job.tube, &body, &mut record);
             self.append(&record)
+                .map_err(|error| write_failure(self.dir, &error))?;
+        }
+        let highest_id = source.jobs.iter().map(|job| job.header.job).max();
+        if let Some(last_id) = source.managed.last_issued_id()
+            && Some(last_id) > highest_id
+        {
+            self.append(&deleted_job(last_id))
                 .map_err(|error| write_failure(self.dir, &error))?;
         }
         Ok(longest)

@@ -38,6 +38,8 @@ pub(crate) struct ManagedMetadata {
     trailer_bytes: BTreeMap<JobId, u32>,
     /// The number of selected jobs that were reserved. An import makes them ready.
     in_flight: u64,
+    /// The ID that the cluster would have given to its next job.
+    next_job: u64,
 }
 
 /// The part of a tube's row that an import copies.
@@ -58,6 +60,11 @@ impl ManagedMetadata {
     /// Returns when the backup was taken, in milliseconds since the Unix epoch.
     pub(crate) fn taken_at_ms(&self) -> u64 {
         self.clock.wall
+    }
+
+    /// Returns the highest ID that the cluster may have given to a job, if it has had any.
+    pub(crate) fn last_issued_id(&self) -> Option<JobId> {
+        (self.next_job > 1).then(|| JobId(self.next_job - 1))
     }
 
     /// Adds a row other than a job. In a backup, tubes precede the rows that refer to them.
@@ -101,9 +108,9 @@ impl ManagedMetadata {
             }
             // The caller passes these to `add_job`.
             Row::Job(_) => {}
+            Row::Meta(meta) => self.next_job = meta.next_job,
             // These describe the source cluster and its clients.
-            Row::Meta(_)
-            | Row::Routing(_)
+            Row::Routing(_)
             | Row::Incarnation(_)
             | Row::BlockedReserve(_)
             | Row::Worker(_)

@@ -17,12 +17,25 @@ pub fn encode_job(header: &Header, tube: &TubeName, body: &[u8], out: &mut Bytes
     // The casts are safe: a name has at most 200 bytes, and the job size limit is far below 4 GiB.
     out.put_u32_le(name.len() as u32);
     out.put_slice(name);
+    encode_header(header, body.len() as u32, out);
+    out.put_slice(body);
+    out.put_slice(b"\r\n");
+}
+
+/// Appends a short record, which gives a job of an earlier record the state in `header`.
+pub fn encode_update(header: &Header, out: &mut BytesMut) {
+    // An empty tube name marks a record as short.
+    out.put_u32_le(0);
+    encode_header(header, header.body_bytes, out);
+}
+
+fn encode_header(header: &Header, body_bytes: u32, out: &mut BytesMut) {
     out.put_u64_le(header.job.0);
     out.put_u32_le(header.priority.0);
     out.put_u32_le(0);
     out.put_u64_le(header.delay_ns);
     out.put_u64_le(header.ttr_ns);
-    out.put_u32_le(body.len() as u32 + 2);
+    out.put_u32_le(body_bytes + 2);
     out.put_u32_le(0);
     out.put_u64_le(header.created_ns);
     out.put_u64_le(header.deadline_ns);
@@ -37,6 +50,4 @@ pub fn encode_job(header: &Header, tube: &TubeName, body: &[u8], out: &mut Bytes
         State::Buried => 3,
         State::Delayed => 4,
     });
-    out.put_slice(body);
-    out.put_slice(b"\r\n");
 }

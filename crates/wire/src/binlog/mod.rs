@@ -22,6 +22,6 @@ mod header;
 mod replay;
 
 pub use decoder::{BinlogError, Decoder, FileEnd, Record};
-pub use encode::{encode_job, encode_version};
+pub use encode::{encode_job, encode_update, encode_version};
 pub use header::{Header, State};
 pub use replay::{LoggedJob, Replay};
