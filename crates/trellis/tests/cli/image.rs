@@ -46,6 +46,14 @@ fn beanstalkd_flags_leave_the_image_reachable() {
 }
 
 #[test]
+fn beanstalkd_flags_need_no_command() {
+    let output = in_the_image().args(["-p", "11300", "--help"]).output();
+    let output = output.expect("the binary runs");
+    let help = String::from_utf8_lossy(&output.stdout);
+    assert!(help.contains("trellis serve"), "{output:?}");
+}
+
+#[test]
 fn the_image_changes_no_listener_that_was_chosen() {
     let directory = temporary_dir().expect("a directory");
     let path = directory.path().join("trellis.toml");
