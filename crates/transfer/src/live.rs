@@ -292,9 +292,13 @@ impl LiveImport<'_> {
                 return Err(error.into());
             }
             // An error of the source ends these retries, because the reservations are lost with it.
-            let connect = || match source.keep_reserved(batch) {
-                Ok(()) => Target::connect(to).map(Ok),
-                Err(source_error) => Ok(Err(source_error)),
+            let connect = || {
+                let connected = Target::connect(to);
+                // This comes second, because a slow connection attempt may outlast the jobs' TTR.
+                match source.keep_reserved(batch) {
+                    Ok(()) => connected.map(Ok),
+                    Err(source_error) => Ok(Err(source_error)),
+                }
             };
             *target = self.copier.reconnect(error, connect)??;
         }

@@ -51,14 +51,18 @@ pub(crate) struct ProgressFile {
 }
 
 /// Opens or creates the file, and locks it against other imports.
-fn open_locked(path: &Path) -> Result<File, Failure> {
-    let file = File::options()
+fn open_for_update(path: &Path) -> Result<File, Failure> {
+    File::options()
         .create(true)
         .truncate(false)
         .read(true)
         .write(true)
         .open(path)
-        .map_err(|error| disk_failure(path, &error))?;
+        .map_err(|error| disk_failure(path, &error))
+}
+
+fn open_locked(path: &Path) -> Result<File, Failure> {
+    let file = open_for_update(path)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::Error(error)) => Err(disk_failure(path, &error)),
@@ -110,13 +114,13 @@ impl ProgressFile {
         Ok(progress_file)
     }
 
-    /// Reads the progress of earlier runs, and fails where [`Self::open`] would. It leaves the file
-    /// as it was, unlocked or absent.
+    /// Reads the progress of earlier runs, and fails if [`Self::open`] could not use the file. It
+    /// takes no lock, so it can count what a running import has left, and leaves no new file.
     pub(crate) fn peek(path: Option<&Path>, description: &str) -> Result<Self, Failure> {
         let mut progress_file = Self::open(None, description, true)?;
         if let Some(path) = path {
             let is_new = path.symlink_metadata().is_err();
-            let file = open_locked(path)?;
+            let file = open_for_update(path)?;
             if is_new {
                 fs::remove_file(path).map_err(|error| disk_failure(path, &error))?;
             }

@@ -2,6 +2,7 @@
 
 use trellis_api::tokens::Access;
 use trellis_cli::output::notice;
+use trellis_types::Seconds;
 use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::{
@@ -88,6 +89,13 @@ pub(super) fn check_access<E: From<ServerError>>(
         before_tube()?;
         source.check_rights(tube)?;
         target.check_rights(&tube.name, tube.counts.buried > 0)?;
+        // The probe has only the same prefix as the tube, so its result is no reason to refuse.
+        if tube.pause_remaining > Seconds(0) && target.client.is_restricted(tube.name.as_str())? {
+            notice(&format!(
+                "{} is paused, and the import stops there unless it has `admin` on that tube in the target",
+                tube.name
+            ));
+        }
     }
     Ok(target.client.check_not_draining()?)
 }

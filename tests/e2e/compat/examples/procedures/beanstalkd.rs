@@ -54,7 +54,10 @@ fn count_jobs(machine: &Machine, host: &str) -> usize {
     let count = Procedure::read("count-the-jobs")
         .script()
         .replace("trellis-0", host);
-    let output = machine.run(&count);
+    sum_of_counts(&machine.run(&count))
+}
+
+fn sum_of_counts(output: &str) -> usize {
     let counts = output.lines().filter_map(|line| line.split_once(": "));
     counts
         .map(|(_, count)| count.parse::<usize>().expect("a count"))
@@ -74,6 +77,9 @@ fn the_way_back_follows_a_short_stop() {
         run(&old, "prepare-a-short-stop");
         let switch = Procedure::read("move-with-a-short-stop");
         let check = Procedure::read("check-a-short-stop");
+        let without_binlog = switch.script().replace("/var/lib/beanstalkd", "/srv");
+        old.run_refused(&without_binlog, "binlog");
+        old.run("systemctl is-active beanstalkd");
         old.run(switch.without_last_step());
         assert!(!has_all_arrived(&old, check.script()));
         old.run(switch.script());
@@ -94,7 +100,6 @@ fn the_way_back_follows_a_short_stop() {
         run(first, "save-for-beanstalkd");
         nodes.iter().for_each(Machine::stop);
         old.fetch(first, "/srv/final", "final");
-        resolve(&old, "old", "127.0.0.1");
         run(&old, "import-into-beanstalkd");
         jobs.take_once(&old);
     });
@@ -155,11 +160,13 @@ fn the_way_back_survives_an_interruption() {
 
         old.fetch(&second, "/srv/final", "final");
         let import = Procedure::read("import-into-beanstalkd");
-        kill_while_sending(&old, import.script(), "old", &old);
-        let check = format!("{} --dry-run", import.script());
+        // The relay needs a name that it can stand in for.
+        let through_relay = import.script().replace("127.0.0.1", "old");
+        kill_while_sending(&old, &through_relay, "old", &old);
+        let check = format!("{through_relay} --dry-run");
         assert!(!has_all_arrived(&old, &check));
-        old.run(import.script());
-        old.run(import.script());
+        old.run(&through_relay);
+        old.run(&through_relay);
         assert!(has_all_arrived(&old, &check));
         assert!(jobs.take_at_least_once(&old) <= BATCH_JOBS);
     });
@@ -191,14 +198,22 @@ fn a_binlog_keeps_the_ids_there_and_back() {
         jobs.assert_kept(first);
 
         jobs.put(first, "mail", State::Ready, &"large ".repeat(100_000));
+        let finished = Jobs::default().put(first, "mail", State::Ready, "finished");
+        old.run(&format!(
+            r"printf 'delete {finished}\r\nquit\r\n' | nc 127.0.0.1 11300"
+        ));
         run(first, "save-for-beanstalkd");
         nodes.iter().for_each(Machine::stop);
         old.fetch(first, "/srv/final", "final");
         let export = Procedure::read("export-a-binlog");
         old.run(export.without_last_step());
         old.run_refused(export.script(), "already contains a binlog");
-        run(&old, "return-the-address");
-        assert_eq!(count_jobs(&old, "127.0.0.1"), jobs.count());
+        assert_eq!(
+            sum_of_counts(&run(&old, "start-on-the-binlog")),
+            jobs.count()
+        );
+        let next = jobs.put(&old, "later", State::Ready, "next");
+        assert!(next > finished, "the ID {next} was used before");
         jobs.put_each_state(&old, "later");
 
         println!("# a repetition after beanstalkd has taken new jobs");
