@@ -16,7 +16,7 @@ pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
         let line = [&[*program], &command[..], &words[2..]].concat();
         return Some(line.into_iter().map(str::to_owned).collect());
     }
-    // A container that replaces beanstalkd's gets only its flags, as in `trellis -p 11300 -b /data`.
+    // A container in place of beanstalkd's gets only its flags: `trellis -p 11300 -b /data`.
     let starts_with_flag = |flag: &&str| words.first().is_some_and(|word| word.starts_with(flag));
     if ["-l", "-p", "-b", "-z", "-u", "-f", "-F", "-s", "-c", "-n"]
         .iter()

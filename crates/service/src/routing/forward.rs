@@ -52,8 +52,10 @@ impl AuthorizedRequest<'_> {
         let entry = AuditEntry::for_request(&self.cx, self.id, &self.params);
         let response = match dispatch::execute(&self.cx, self.id, &self.params).await {
             Ok(response) => response,
-            // A conversion never fails because the tube is plain.
-            Err(problem) if self.id == OperationId::ConvertTube => problem.into(),
+            // These never fail because the tube is plain.
+            Err(problem) if matches!(self.id, OperationId::ConvertTube | OperationId::PutJob) => {
+                problem.into()
+            }
             Err(problem) => {
                 let queue = self.params.get("queue").unwrap_or_default();
                 self.cx
