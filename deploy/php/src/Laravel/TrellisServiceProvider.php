@@ -25,7 +25,7 @@ final class TrellisServiceProvider extends ServiceProvider
         $this->callAfterResolving('queue', function (mixed $manager): void {
             // A test can replace the manager with a fake.
             if ($manager instanceof QueueManager) {
-                $manager->addConnector('beanstalkd', fn () => new Connector());
+                Connector::install($manager);
             }
         });
     }

@@ -8,11 +8,14 @@ use Symfony\Component\DependencyInjection\Compiler\CompilerPassInterface;
 use Symfony\Component\DependencyInjection\ContainerBuilder;
 use Symfony\Component\DependencyInjection\Reference;
 use Symfony\Component\HttpKernel\Bundle\Bundle;
+use Symfony\Component\Messenger\Bridge\Beanstalkd\Transport\BeanstalkdTransportFactory;
 use Trellis\Settings;
 
 /** An application lists this bundle in config/bundles.php. */
 final class TrellisBundle extends Bundle implements CompilerPassInterface
 {
+    private const MESSENGER_FACTORY = 'messenger.transport.beanstalkd.factory';
+
     public function build(ContainerBuilder $container): void
     {
         $container->register(Settings::class)->setArguments([
@@ -21,7 +24,7 @@ final class TrellisBundle extends Bundle implements CompilerPassInterface
             '%env(default::TRELLIS_CA_FILE)%',
             '%env(default::TRELLIS_CONVERT_EXCLUDE)%',
         ]);
-        $container->register(TransportFactory::class)->addTag('messenger.transport_factory', ['priority' => 1]);
+        $container->register(TransportFactory::class);
         $container->register(WorkerListener::class)
             ->setArguments([
                 new Reference(Settings::class),
@@ -36,8 +39,26 @@ final class TrellisBundle extends Bundle implements CompilerPassInterface
         $container->addCompilerPass($this);
     }
 
-    /** Gives the check command each transport's DSN and options, which a transport does not expose. */
     public function process(ContainerBuilder $container): void
+    {
+        $this->replaceFactory($container);
+        $this->listTransports($container);
+    }
+
+    /** Takes the place of Messenger's factory only, so that the application's factories and decorators still apply. */
+    private function replaceFactory(ContainerBuilder $container): void
+    {
+        $original = $container->getDefinitions()[self::MESSENGER_FACTORY] ?? null;
+        if ($original?->getClass() === BeanstalkdTransportFactory::class) {
+            // Unlike an alias or a decorator, this keeps the service's place in the order of the factories.
+            $original->setClass(TransportFactory::class)
+                ->setFactory('current')
+                ->setArguments([[new Reference(TransportFactory::class)]]);
+        }
+    }
+
+    /** Gives the check command each transport's DSN and options, which a transport does not expose. */
+    private function listTransports(ContainerBuilder $container): void
     {
         $transports = [];
         foreach ($container->findTaggedServiceIds('messenger.receiver') as $id => $tags) {
