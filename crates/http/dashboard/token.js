@@ -41,7 +41,7 @@ export function signIn(text) {
   broadcast({ kind: 'offer', text });
 }
 
-/** Forgets the token in all open tabs, because any of them would otherwise pass it on again. */
+/** Also tells the other tabs that show the dashboard, which would pass the token on again. */
 export function forgetToken() {
   broadcast({ kind: 'forget', text: token.value });
   setToken('');
