@@ -8,6 +8,10 @@ use trellis_types::GroupId;
 
 use crate::cluster::Disk;
 
+/// The [`MemberStatus::why_absent`] of a member whose process responds. The CLI compares it, so it
+/// must not change.
+pub const RUNS_WITHOUT_SERVING: &str = "it responds but serves no clients, as after a drain; run `trellis status` on it for the reason";
+
 /// The response to `GET /v1/members`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -31,8 +35,8 @@ pub struct MemberStatus {
     pub voter: bool,
     /// Whether the member is the leader.
     pub leader: bool,
-    /// Whether the member is live. On the leader, this means that the member answers pings. On
-    /// other nodes, it means that the member has recently reported its status.
+    /// Whether the member serves clients, which the leader tests with pings. Other nodes learn the
+    /// result from the log.
     pub present: bool,
     /// Why the member is not live, according to the node's probe. `None` if it is live, has not
     /// been probed yet, or has an `activity`.

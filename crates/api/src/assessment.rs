@@ -7,13 +7,19 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use trellis_types::NodeId;
 use utoipa::ToSchema;
+
+/// The [`VoterVerdict::reason`] of a voter that is draining. Nodes and CLIs compare it, so it must
+/// not change.
+pub const DRAINING: &str = "is draining";
 
 /// Whether a shard can lose a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Assessment {
-    /// How many voters can fail now without stopping the shard. Null if that is unknown.
+    /// How many voters can fail now without stopping the shard. Null if that is unknown. It
+    /// includes the vote of a draining voter, so only `may_stop` says whether a voter may be stopped.
     pub failure_tolerance: Option<u32>,
     /// Why the tolerance is unknown, or which evidence nodes of an earlier release do not provide.
     pub note: Option<String>,
@@ -138,7 +144,20 @@ impl fmt::Display for Warning {
     }
 }
 
+impl VoterVerdict {
+    /// Whether the voter does not count because it is draining.
+    pub fn is_draining(&self) -> bool {
+        self.reason.as_deref() == Some(DRAINING)
+    }
+}
+
 impl Assessment {
+    /// Returns the verdict on `node`, or `None` if it is not a voter.
+    pub fn voter(&self, node: NodeId) -> Option<&VoterVerdict> {
+        let node = node.to_string();
+        self.voters.iter().find(|voter| voter.node == node)
+    }
+
     /// Describes each voter that does not count, such as `n2 is low on disk space`.
     pub fn problems(&self) -> Vec<String> {
         let describe = |voter: &VoterVerdict| {

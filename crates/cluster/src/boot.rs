@@ -16,21 +16,19 @@ use crate::{
     BootError, ClusterContext, ClusterHandle, DataPlaneControl, Disk, Identity, IdentityChange,
     MemberSettings,
     assessment::{self_check::probe_periodically, state::AssessmentState},
-    bootstrap::{
-        plan::BootstrapConfig, replacement::await_initial_members, siblings::watch_for_siblings,
-    },
+    bootstrap::{plan::BootstrapConfig, replacement::await_initial_members},
     context::format_cluster_id,
-    election::task::control_campaigns,
+    election::{handover::hand_over_while_faulty, task::control_campaigns},
+    faults::FaultState,
     health::{
-        member_table::MemberTable, reports::report_periodically, wall_clocks::poll_wall_clocks,
+        greetings::greet_missing_members, member_table::MemberTable, reports::report_periodically,
     },
-    lifecycle::Stage,
-    maintenance::task::run_maintenance,
-    membership::{probe::probe_unreachable_members, reconcile::reconcile_membership},
+    lifecycle::{HandoverState, Stage},
+    maintenance::{scrub_schedule::ScrubSchedule, task::run_maintenance},
+    membership::reconcile::reconcile_membership,
     slow::task::watch_delays,
     startup::{
         duplicate::watch_duplicates,
-        missing::contact_missing_members,
         task::{start_participating, watch_feature_level, watch_for_removal},
     },
     upgrade::tracker::UpgradeTracker,
@@ -68,6 +66,7 @@ pub async fn create_context(
             manual_link("docs/errors/quarantined.md")
         );
     }
+    let scrub_schedule = ScrubSchedule::new(node, settings.scrub_period, &disk.scrub_record());
     let now = time::now();
     let peer_identity = PeerIdentity { cluster, node };
     let boot_id = BootId(rand::random_range(1..=u64::MAX));
@@ -98,7 +97,8 @@ pub async fn create_context(
         slow_node_delay: settings.slow_node_delay,
         verdicts: watch::Sender::default(),
         verdicts_at: Mutex::new(now),
-        transfer_failed_at: Mutex::default(),
+        handover: HandoverState::default(),
+        scrub_schedule: Mutex::new(scrub_schedule),
         log_history: Mutex::default(),
         catching_up: Mutex::default(),
         catch_up_failures: Mutex::default(),
@@ -108,9 +108,7 @@ pub async fn create_context(
         applied_info: Arc::default(),
         digest_mismatches: AtomicU64::new(0),
         divergence: Mutex::default(),
-        quarantine_reason: quarantined.map_or_else(OnceLock::new, OnceLock::from),
-        unresolved_divergence: Mutex::new(None),
-        expected_elsewhere: OnceLock::new(),
+        faults: FaultState::new(quarantined),
         replaced_by: OnceLock::new(),
         fork_warning: Mutex::new(None),
         bind_lock: tokio::sync::Mutex::new(()),
@@ -120,8 +118,6 @@ pub async fn create_context(
         draining: watch::Sender::new(false),
         drain_progress: Mutex::default(),
         has_participated: AtomicBool::new(false),
-        stalled: AtomicBool::new(false),
-        member_probes: Mutex::default(),
         waiting_learners: Mutex::new(Vec::new()),
         upgrade: UpgradeTracker::default(),
         change_lock: tokio::sync::Mutex::new(()),
@@ -129,10 +125,9 @@ pub async fn create_context(
         low_disk_voters: Mutex::default(),
         last_report_ack: Mutex::default(),
         leader_positions: Mutex::default(),
-        excluded: AtomicBool::new(false),
         stage_logged_at: Mutex::new(now),
         started_at: now,
-        last_heartbeat: Mutex::new(now),
+        stall_checked_at: Mutex::new(now),
     }))
 }
 
@@ -151,7 +146,7 @@ pub fn start_tasks(
     // that the node is starting.
     let _ = context.consensus.set(consensus.clone());
     let _ = context.data_plane.set(data_plane);
-    if context.quarantine_reason.get().is_some() {
+    if context.faults.quarantine_reason.get().is_some() {
         context.enforce_quarantine();
     }
 
@@ -161,7 +156,7 @@ pub fn start_tasks(
         }
     });
     tokio::spawn(run_maintenance(context.clone(), consensus.clone()));
-    tokio::spawn(probe_unreachable_members(context.clone()));
+    tokio::spawn(greet_missing_members(context.clone()));
     tokio::spawn({
         let context = context.clone();
         async move {
@@ -177,10 +172,8 @@ pub fn start_tasks(
                 control_campaigns(context.clone(), consensus.clone()),
                 watch_feature_level(context.clone(), consensus.clone()),
                 watch_duplicates(context.clone()),
-                contact_missing_members(context.clone()),
+                hand_over_while_faulty(context.clone(), consensus.clone()),
                 await_initial_members(context.clone()),
-                watch_for_siblings(context.clone()),
-                poll_wall_clocks(context.clone()),
                 probe_periodically(context.clone()),
                 member_task,
                 watch_for_removal(context, consensus),

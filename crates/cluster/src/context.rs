@@ -3,7 +3,6 @@
 //! Lock order: `bind_lock` and `change_lock` are held across awaits, and are taken before any other
 //! lock, but never together. The remaining locks are held briefly. Among them, `stage` precedes
 //! `stage_logged_at`, and `divergence` precedes the lock of the recent digests.
-//! `unresolved_divergence` precedes the data plane's locks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,13 +26,13 @@ use crate::{
     assessment::state::AssessmentState,
     bootstrap::plan::BootstrapConfig,
     convert::encode_cluster_id,
-    election::campaign::Fitness,
+    faults::FaultState,
     health::{
-        divergence::DivergenceDetector,
-        leader_positions::LeaderPositions,
-        member_table::{MemberProbe, MemberTable},
+        divergence::DivergenceDetector, leader_positions::LeaderPositions,
+        member_table::MemberTable,
     },
-    lifecycle::{DrainProgress, Stage},
+    lifecycle::{DrainProgress, HandoverState, Stage},
+    maintenance::scrub_schedule::ScrubSchedule,
     observer::{AppliedInfo, EntryObserver},
     slow::{
         delay::LogHistory,
@@ -43,22 +42,6 @@ use crate::{
     timeouts::{LEADER_CONTACT_AGE_MAX, LEADER_SILENCE_THRESHOLD, QUORUM_ACK_AGE_MAX},
     upgrade::tracker::UpgradeTracker,
 };
-
-/// How long a follower keeps serving clients during an unresolved divergence. The next reports
-/// usually resolve it.
-const DIVERGENCE_GRACE: Duration = Duration::from_secs(2);
-
-/// The reason for blocking clients on a quarantined node.
-const QUARANTINED: &str = "quarantined";
-
-/// The reason for blocking clients on a follower with an unresolved divergence.
-const DIVERGED: &str = "the state differs from the leader's";
-
-/// The reason for blocking clients on a node that is excluded for lack of disk space.
-const LOW_DISK: &str = "low on disk space";
-
-/// The reason for blocking clients on a node that another cluster expects as a member.
-const EXPECTED_ELSEWHERE: &str = "another cluster has a member with this name and address";
 
 /// How often an unchanged stage is logged again while the node waits.
 const STAGE_LOG_INTERVAL: Duration = Duration::from_secs(30);
@@ -87,8 +70,9 @@ pub struct ClusterContext {
     /// The verdicts that this node last reached or received.
     pub(crate) verdicts: watch::Sender<Verdicts>,
     pub(crate) verdicts_at: Mutex<Instant>,
-    /// When a transfer of leadership from this node last failed.
-    pub(crate) transfer_failed_at: Mutex<Option<Instant>>,
+    pub(crate) faults: FaultState,
+    pub(crate) handover: HandoverState,
+    pub(crate) scrub_schedule: Mutex<ScrubSchedule>,
     pub(crate) log_history: Mutex<LogHistory>,
     /// The members that are behind, and are expected to catch up. Empty unless this node leads.
     pub(crate) catching_up: Mutex<BTreeSet<NodeId>>,
@@ -104,14 +88,6 @@ pub struct ClusterContext {
     /// Compares digests. The leader has those of all members; a follower receives only the
     /// leader's.
     pub(crate) divergence: Mutex<DivergenceDetector>,
-    /// Set if this node's state can no longer be trusted. Only a rebuild ends a quarantine.
-    pub(crate) quarantine_reason: OnceLock<String>,
-    /// Set while this node's state differs from another's and no majority shows which is correct.
-    /// Holds the start time and a message.
-    pub(crate) unresolved_divergence: Mutex<Option<(Instant, String)>>,
-    /// Set if this node is alone, and another cluster expects a member with its name at its
-    /// address. Holds the message for the operator.
-    pub(crate) expected_elsewhere: OnceLock<String>,
     /// Set if a peer reported, while this node was not serving, that a restored or recovered
     /// cluster has replaced its cluster or takes precedence over it.
     pub(crate) replaced_by: OnceLock<HelloError>,
@@ -130,13 +106,6 @@ pub struct ClusterContext {
     pub(crate) draining: watch::Sender<bool>,
     /// The progress of a graceful drain.
     pub(crate) drain_progress: Mutex<DrainProgress>,
-    /// Whether this node's log or `apply` has recently had pending work without making progress.
-    pub(crate) stalled: AtomicBool,
-    /// The latest probe results for the members that are not live.
-    pub(crate) member_probes: Mutex<BTreeMap<NodeId, MemberProbe>>,
-    /// Whether the cluster continues without this node, because it is low on disk space while a
-    /// majority is not.
-    pub(crate) excluded: AtomicBool,
     /// Why each learner cannot be promoted yet. Empty unless this node is the leader.
     pub(crate) waiting_learners: Mutex<Vec<String>>,
     /// Tracks requests and support for the next feature level.
@@ -147,7 +116,7 @@ pub struct ClusterContext {
 
     /// The IDs and names of the voters that were low on disk space at the last check.
     pub(crate) low_disk_voters: Mutex<BTreeMap<NodeId, String>>,
-    /// Whether this process has passed its self-check for duplicates, and so advertises its address
+    /// Whether this process has passed its ID check for duplicates, and so advertises its address
     /// in hellos.
     pub(crate) claims_id: AtomicBool,
     /// When this process started Raft.
@@ -163,7 +132,7 @@ pub struct ClusterContext {
     pub(crate) last_report_ack: Mutex<Option<Instant>>,
     pub(crate) leader_positions: Mutex<LeaderPositions>,
     /// When the check for stalls last ran. The liveness probe checks this.
-    pub(crate) last_heartbeat: Mutex<Instant>,
+    pub(crate) stall_checked_at: Mutex<Instant>,
 }
 
 impl fmt::Debug for ClusterContext {
@@ -379,107 +348,6 @@ impl ClusterContext {
         }
     }
 
-    /// Quarantines this node, because its state differs from that of a majority (ADR 0005). Its log
-    /// and vote are intact, so it remains a follower, but it serves no clients.
-    pub(crate) async fn quarantine(&self, reason: String) {
-        if self.quarantine_reason.set(reason.clone()).is_err() {
-            return;
-        }
-        error!(
-            why = reason,
-            "this node is quarantined: it cannot serve clients or become leader, and its data directory is \
-             preserved. Run `trellis rebuild` on it to copy the state from the other nodes ({})",
-            manual_link("docs/errors/quarantined.md")
-        );
-        self.enforce_quarantine();
-        let disk = self.disk.clone();
-        if let Err(error) = blocking(move || disk.quarantine(&reason)).await {
-            error!(%error, "cannot record the quarantine; it will not survive a restart");
-        }
-    }
-
-    /// Stops this node from campaigning, sending snapshots and serving clients.
-    pub(crate) fn enforce_quarantine(&self) {
-        if let Some(consensus) = self.consensus.get() {
-            consensus.mark_state_diverged();
-        }
-        self.update_client_block();
-    }
-
-    /// Records or clears an unresolved divergence, and then updates whether clients are blocked.
-    ///
-    /// If the divergence lasts for [`DIVERGENCE_GRACE`], a follower blocks its clients and leaves
-    /// the leader to serve. Clients then see one consistent state, even if it may be the wrong one.
-    pub(crate) fn set_unresolved_divergence(&self, reason: Option<String>) {
-        if self.quarantine_reason.get().is_some() {
-            return;
-        }
-        let mut divergence = self.unresolved_divergence.lock();
-        let resolved = match (reason, divergence.take()) {
-            (None, before) => before.is_some(),
-            (Some(reason), Some((since, _))) => {
-                *divergence = Some((since, reason));
-                false
-            }
-            (Some(reason), None) => {
-                error!(
-                    why = reason,
-                    "two replicas differ and no majority can decide which is correct: restart the other members ({})",
-                    manual_link("docs/errors/quarantined.md")
-                );
-                *divergence = Some((time::now(), reason));
-                false
-            }
-        };
-        if resolved {
-            info!("the state matches the other replicas again, or a majority has confirmed it");
-        }
-        drop(divergence);
-        self.update_client_block();
-    }
-
-    /// Blocks clients for the most serious reason that applies, or lifts the block if none does.
-    pub(crate) fn update_client_block(&self) {
-        let Some(data_plane) = self.data_plane.get() else {
-            return;
-        };
-        // Several tasks call this. The lock is held to the end, so that an older decision cannot
-        // overwrite a newer one.
-        let divergence = self.unresolved_divergence.lock();
-        let grace_expired = divergence.as_ref().is_some_and(|(since, _)| {
-            time::now().saturating_duration_since(*since) >= DIVERGENCE_GRACE
-        });
-        let reason = if self.quarantine_reason.get().is_some() {
-            Some(QUARANTINED)
-        } else if self.expected_elsewhere.get().is_some() {
-            Some(EXPECTED_ELSEWHERE)
-        } else if grace_expired && self.role().leader_term().is_none() {
-            Some(DIVERGED)
-        } else {
-            self.excluded.load(Ordering::Relaxed).then_some(LOW_DISK)
-        };
-        data_plane.block_clients(reason);
-    }
-
-    /// Sets whether the cluster continues without this node because it is low on disk space
-    /// (ADR 0009).
-    pub(crate) fn set_excluded(&self, excluded: bool) {
-        if self.excluded.swap(excluded, Ordering::Relaxed) == excluded {
-            return;
-        }
-        if excluded {
-            warn!(
-                "this node is low on disk space and the others are not; the cluster continues without it until \
-                 space is freed"
-            );
-        } else {
-            info!(
-                "this node is participating again, because it has disk space or the cluster needs it"
-            );
-        }
-        self.update_client_block();
-    }
-
     /// Adopts `verdicts`, logs what has changed, and makes the clients leave if this node is slow.
     pub(crate) fn set_verdicts(&self, verdicts: Verdicts) {
         *self.verdicts_at.lock() = time::now();
@@ -531,31 +399,19 @@ impl ClusterContext {
         }
     }
 
+    /// Returns the voters that are low on disk space while a majority is not. The cluster continues
+    /// without them. If most disks are low, it refuses puts instead, and needs every voter.
+    pub(crate) fn low_disk_minority(&self) -> BTreeSet<NodeId> {
+        let low: BTreeSet<_> = self.low_disk_voters.lock().keys().copied().collect();
+        if low.len() > self.membership().minority() {
+            return BTreeSet::new();
+        }
+        low
+    }
+
     /// Whether the leader of `term` asks to be replaced.
     pub(crate) fn has_leader_resigned(&self, term: u64) -> bool {
         self.verdicts.borrow().resigning_term == Some(term)
-    }
-
-    /// Returns how suitable this node is as the leader. Draining lowers its fitness only if the
-    /// cluster can do without this node.
-    pub(crate) fn fitness(&self) -> Fitness {
-        let verdicts = self.verdicts.borrow().clone();
-        if self.quarantine_reason.get().is_some() {
-            Fitness::Quarantined
-        } else if verdicts.has_resigned(self.id(), self.membership().minority()) {
-            Fitness::Resigned
-        } else if self.stalled.load(Ordering::Relaxed)
-            || self.excluded.load(Ordering::Relaxed)
-            || self.disk.is_damaged()
-        {
-            Fitness::DiskFault
-        } else if verdicts.slow.contains_key(&self.id()) {
-            Fitness::Slow
-        } else if self.is_draining() && !self.drain_progress.lock().is_needed {
-            Fitness::Draining
-        } else {
-            Fitness::Fit
-        }
     }
 
     /// Whether this node has had no contact with a leader within [`LEADER_SILENCE_THRESHOLD`].
@@ -605,7 +461,7 @@ impl ClusterContext {
 
     /// Stores a clock checkpoint. In an idle cluster, these writes show whether the disk works.
     pub async fn write_clock_checkpoint(&self, checkpoint: pb::ClockCheckpoint) -> io::Result<()> {
-        let unconfirmed_write = &self.assessment.unconfirmed_write;
+        let unconfirmed_write = &self.faults.unconfirmed_write;
         unconfirmed_write.lock().get_or_insert_with(time::now);
         let disk = self.disk.clone();
         blocking(move || disk.write_clock_checkpoint(checkpoint)).await?;

@@ -21,9 +21,8 @@ use trellis_rpc::pb;
 
 use crate::{
     ClusterHandle,
-    health::checks,
+    health::{checks, greetings::greet},
     lifecycle::Stage,
-    membership::probe::greet,
     timeouts::{DRAIN_WAIT, LOAD_BALANCER_DELAY},
 };
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use tracing::{info, warn};
 use trellis_api::assessment::Assessment;
-use trellis_consensus::{Consensus, time};
+use trellis_consensus::Consensus;
 use trellis_queue::Machine;
 use trellis_rpc::{
     ClusterId,
@@ -15,12 +15,13 @@ use trellis_rpc::{
 use crate::{
     AdminError, ClusterContext, FatalError, HOPS_MAX, Health, IdentityChange, Inspector, Status,
     assessment::guard,
+    election::handover::hand_over_before_stop,
     health::{checks, freshness, status},
     lifecycle::Stage,
+    maintenance::snapshot_request::request_snapshot,
     membership::{
         admin,
         plan::{MembershipError, find_member},
-        view::transfer_view,
     },
 };
 
@@ -30,17 +31,9 @@ const CHANGE_ATTEMPTS: usize = 5;
 
 const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// How many times a draining leader tries to transfer leadership. A new leader needs a moment to
-/// learn which voters are reachable.
-const STEP_DOWN_ATTEMPTS: usize = 10;
-
-const STEP_DOWN_RETRY_DELAY: Duration = Duration::from_millis(200);
-
 /// How long [`ClusterHandle::snapshot_and_wait`] waits. A snapshot of a large state can take
 /// longer.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(45);
-
-const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long [`ClusterHandle::stop`] waits for Raft to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,8 +94,8 @@ impl ClusterHandle {
     /// # Errors
     ///
     /// The leader refuses, for example, if no majority of the remaining voters is live. Without
-    /// `force`, it also refuses to remove a live voter if that leaves two voters, or any voter
-    /// if no other is known to have an intact copy of the data.
+    /// `force`, it also refuses to remove a live voter if that leaves two voters, or a voter that
+    /// the remaining ones are not healthy enough to do without.
     pub async fn remove_member(&self, name_or_id: &str, force: bool) -> Result<String, AdminError> {
         // Send the ID if it is known, because by the time of a retry the name may refer to the
         // member's replacement.
@@ -199,8 +192,8 @@ impl ClusterHandle {
     /// Fails if the node is starting or is not part of a cluster yet.
     pub async fn trigger_snapshot(&self) -> Result<String, AdminError> {
         let consensus = self.consensus_with_log()?;
-        consensus.trigger_snapshot().await;
         let applied = consensus.metrics().applied.unwrap_or_default();
+        tokio::spawn(request_snapshot(consensus.clone(), applied));
         Ok(format!(
             "a snapshot up to index {applied} or later is being written"
         ))
@@ -257,21 +250,17 @@ impl ClusterHandle {
     pub async fn snapshot_and_wait(&self) -> Result<String, AdminError> {
         let consensus = self.consensus_with_log()?;
         let target_index = consensus.metrics().applied.unwrap_or_default();
-        consensus.trigger_snapshot().await;
-        let start = time::now();
-        loop {
-            let newest = consensus.metrics().snapshot.map(|position| position.index);
-            if let Some(newest) = newest.filter(|newest| *newest >= target_index) {
-                info!(upto = newest, "requested snapshot written");
-                return Ok(format!("wrote a snapshot up to index {newest}"));
+        let request = tokio::spawn(request_snapshot(consensus.clone(), target_index));
+        match tokio::time::timeout(SNAPSHOT_TIMEOUT, request).await {
+            Ok(Ok(Some(index))) => {
+                info!(upto = index, "requested snapshot written");
+                Ok(format!("wrote a snapshot up to index {index}"))
             }
-            if time::since(start) > SNAPSHOT_TIMEOUT {
-                return Ok(format!(
-                    "a snapshot up to index {target_index} or later is still being written; see `snapshot` in `trellis \
-                     status`"
-                ));
-            }
-            tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await;
+            Ok(_) => Err(AdminError::retryable("this node is stopping")),
+            Err(_) => Ok(format!(
+                "a snapshot up to index {target_index} or later is still being written; see `snapshot` in `trellis \
+                 status`"
+            )),
         }
     }
 
@@ -293,37 +282,9 @@ impl ClusterHandle {
     /// Stops campaigning, and transfers leadership now or as soon as a voter can take over.
     pub(crate) async fn give_up_leadership(&self) {
         let context = &self.0;
-        context.drain_progress.lock().has_tried_transfer = false;
         if let Some(consensus) = context.consensus.get() {
             consensus.allow_campaign(false);
-            self.step_down(consensus).await;
-        }
-        context.drain_progress.lock().has_tried_transfer = true;
-    }
-
-    /// Transfers leadership, with up to [`STEP_DOWN_ATTEMPTS`] attempts. Does nothing if this node
-    /// is not the leader or is the only voter, or if the other voters are draining too.
-    async fn step_down(&self, consensus: &Consensus) {
-        let context = &self.0;
-        let has_other_voters = context.membership().all_voters().len() > 1;
-        for attempt in 1..=STEP_DOWN_ATTEMPTS {
-            if context.role().leader_term().is_none() || !has_other_voters {
-                return;
-            }
-            let view = transfer_view(context, consensus).await;
-            if view.has_only_draining_candidates() {
-                info!("this node remains the leader, because the other voters are draining too");
-                return;
-            }
-            match admin::transfer_to_best(context, consensus, &view).await {
-                Ok(message) => info!(done = message, "draining"),
-                Err(error) => {
-                    if attempt == 1 {
-                        warn!(refused = %error, "draining, but no node can take over leadership yet; retrying for 2 s");
-                    }
-                    tokio::time::sleep(STEP_DOWN_RETRY_DELAY).await;
-                }
-            }
+            hand_over_before_stop(context, consensus).await;
         }
     }
 

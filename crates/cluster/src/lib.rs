@@ -49,6 +49,11 @@
 //! Before it runs Raft, a node checks with its peers that it has not been removed, that its data
 //! directory is not a stale copy, and that no other process uses its ID. See `startup`.
 //!
+//! # Members that fail
+//!
+//! `health::contact` judges whether another member is there. `faults` lists what can be wrong with
+//! this node, and `election::handover` lists every reason for which a leader steps down.
+//!
 //! # Structure
 //!
 //! The decisions are functions without I/O or a clock, which have unit tests. The tasks around them
@@ -63,6 +68,7 @@ mod data_plane_control;
 mod drain;
 mod election;
 mod error;
+mod faults;
 mod handle;
 mod health;
 mod lifecycle;
@@ -96,12 +102,12 @@ pub use maintenance::disk::{DiskSpace, DiskThreshold, JOB_OVERHEAD_BYTES, WRITE_
 pub use maintenance::rebuild_source::{RebuildSource, verify_rebuild_source};
 pub use membership::admin::{change_reply, no_leader_reply, propose};
 pub use membership_service::MembershipService;
-pub use peer_client::{HOPS_MAX, forward_target};
+pub use peer_client::{HOPS_MAX, NoResponse, forward_target};
 pub use settings::{MemberSettings, MemberSettingsError};
 pub use slow::judge::SLOW_NODE_DELAY_DEFAULT;
 pub use startup::{
     hello::HelloError,
     survey::{SurveyResponse, survey},
 };
-pub use storage::{Disk, Identity, IdentityChange, IdentityRecord};
+pub use storage::{Disk, Identity, IdentityChange, IdentityRecord, ScrubOutcome, ScrubRecord};
 pub use trellis_api::admin::{MemberStatus, UpgradeStatus};

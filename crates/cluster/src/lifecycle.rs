@@ -1,4 +1,9 @@
-//! How far a node's startup and drain have progressed.
+//! How far a node's startup, drain and transfer of leadership have progressed.
+
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::FatalError;
 
@@ -23,9 +28,6 @@ pub(crate) struct DrainProgress {
     /// Whether the other voters would have no majority without this node. It then remains eligible
     /// as the leader.
     pub(crate) is_needed: bool,
-    /// Whether the drain's own attempts to transfer leadership have ended. A background task then
-    /// makes any further ones.
-    pub(crate) has_tried_transfer: bool,
 }
 
 impl DrainProgress {
@@ -38,4 +40,15 @@ impl DrainProgress {
         }
         first
     }
+}
+
+/// Coordinates the transfers of leadership from this node.
+#[derive(Default)]
+pub(crate) struct HandoverState {
+    /// Held during a hand-over, so that a drain and the periodic check do not both start one.
+    pub(crate) turn: tokio::sync::Mutex<()>,
+    /// Ends the wait for the next periodic check.
+    pub(crate) wakeup: Notify,
+    /// When a transfer last failed.
+    pub(crate) failed_at: Mutex<Option<Instant>>,
 }

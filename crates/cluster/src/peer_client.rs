@@ -1,12 +1,12 @@
 //! Control calls to other nodes: their timeout, forwarding to the leader, and descriptions of their
 //! failures.
 
-use std::{error::Error, io, time::Duration};
+use std::{error::Error, fmt, io, time::Duration};
 
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 use trellis_rpc::{
-    ChannelKind, ClusterId, PeerChannel, Peers, is_sender_removed,
+    ChannelKind, ClusterId, PeerChannel, Peers, Reachability, is_sender_removed,
     pb::{self, peer_client::PeerClient},
     responder_cluster,
 };
@@ -18,7 +18,10 @@ use crate::{ClusterContext, timeouts::CHANGE_TIMEOUT};
 /// moves meanwhile.
 pub const HOPS_MAX: u32 = 3;
 
-pub(crate) const NO_RESPONSE: &str =
+/// How long a connection attempt may take, including the name resolution.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NO_RESPONSE: &str =
     "no response: the machine is down, the process is frozen, or packets are being dropped";
 
 /// Why a call to another node has no response.
@@ -27,6 +30,44 @@ pub(crate) enum CallError {
     Failed(Status),
     /// The node did not respond in time. It may still execute the request.
     TimedOut,
+}
+
+impl fmt::Display for CallError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Failed(status) => f.write_str(&describe_rpc_error(status)),
+            Self::TimedOut => f.write_str(NO_RESPONSE),
+        }
+    }
+}
+
+/// What is known about an address at which a hello has failed.
+#[derive(Clone, Debug)]
+pub struct NoResponse {
+    /// The cause, as a message for the operator.
+    pub reason: String,
+    /// The result of a plain connection attempt afterward.
+    pub reachability: Reachability,
+}
+
+/// Finds out whether anything listens at an `address` where a hello has failed. The hello's error
+/// does not show that, because a frozen process and a lost machine both cause a timeout.
+pub(crate) async fn classify_failed_hello(
+    peers: &Peers,
+    address: &str,
+    error: CallError,
+) -> NoResponse {
+    let attempt = timeout(CONNECT_TIMEOUT, peers.probe(address)).await;
+    let reachability = attempt.unwrap_or(Reachability::Unreachable);
+    let reason = match reachability {
+        Reachability::Connected => format!("accepts connections but does not answer: {error}"),
+        Reachability::Refused | Reachability::Unreachable => error.to_string(),
+        Reachability::Unknown => format!("cannot be checked from this machine: {error}"),
+    };
+    NoResponse {
+        reason,
+        reachability,
+    }
 }
 
 /// Why a request that needs the leader has no response from it.
@@ -108,14 +149,19 @@ pub fn forward_target(context: &ClusterContext, hops: u32) -> Option<(NodeId, St
     Some((leader, member.address))
 }
 
+/// Describes a node that responds for another cluster than this node's.
+pub(crate) fn describe_other_cluster(cluster: Option<ClusterId>) -> String {
+    match cluster {
+        None | Some(ClusterId::NONE) => "it does not belong to a cluster yet".to_owned(),
+        Some(other) => format!("it belongs to another cluster, {other}"),
+    }
+}
+
 /// Describes a failed RPC for an operator. It searches the error's sources for a specific cause,
 /// because tonic's "transport error" does not help.
 pub(crate) fn describe_rpc_error(status: &Status) -> String {
     if let Some(cluster) = responder_cluster(status) {
-        return match cluster {
-            ClusterId::NONE => "it does not belong to a cluster yet".to_owned(),
-            other => format!("it belongs to another cluster, {other}"),
-        };
+        return describe_other_cluster(Some(cluster));
     }
     if is_sender_removed(status) {
         return status.message().to_owned();

@@ -30,6 +30,8 @@ pub struct MemberSettings {
     /// The delay above which a follower is late (design 18.1), or zero if none ever is. The
     /// leader's value applies.
     pub slow_node_delay: Duration,
+    /// The time between scrubs, or zero for no periodic scrubs.
+    pub scrub_period: Duration,
 }
 
 /// Why [`MemberSettings`] are invalid.
@@ -145,6 +147,7 @@ mod tests {
             jobs_max: limits::JOBS_MAX_DEFAULT,
             default_messages_max: 0,
             slow_node_delay: Duration::ZERO,
+            scrub_period: Duration::ZERO,
         }
     }
 

@@ -2,11 +2,9 @@
 
 use std::{io, time::Duration};
 
+use futures::future::BoxFuture;
 use trellis_consensus::Membership;
-use trellis_rpc::{
-    ClusterId,
-    pb::{ClockCheckpoint, ScrubResult},
-};
+use trellis_rpc::{ClusterId, pb::ClockCheckpoint};
 use trellis_types::{Epoch, NodeId};
 
 use crate::DiskSpace;
@@ -63,6 +61,29 @@ pub enum IdentityChange {
     InitialMembersJoined,
 }
 
+/// What a node's storage knows about its scrubs.
+#[derive(Clone, Debug, Default)]
+pub struct ScrubRecord {
+    /// When the last scrub reached a result or, before the first one, when the schedule began. It
+    /// is in seconds since 1970, or 0 if there is no schedule yet.
+    pub scheduled_from_s: u64,
+    /// The damage that a scrub, or sending a snapshot, has found in data that the node has not
+    /// needed yet. It survives a restart.
+    pub damage: Option<String>,
+    /// The number of snapshots that this process has installed. Each may have repaired the damage.
+    pub installs: u64,
+}
+
+/// The result of one scrub.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ScrubOutcome {
+    Intact,
+    /// Describes the damage.
+    Damaged(String),
+    /// Says why the scrub could not read everything.
+    Incomplete(String),
+}
+
 /// The storage measurements and operations that maintenance needs.
 pub trait Disk: Send + Sync + 'static {
     /// Returns the free and total space on the data directory's volume. It may block briefly.
@@ -82,15 +103,12 @@ pub trait Disk: Send + Sync + 'static {
     fn has_deferred_copies(&self) -> bool {
         false
     }
-    /// Whether damage was found in data that the node has not needed yet.
-    fn is_damaged(&self) -> bool {
-        false
-    }
-    /// Returns the result of a scrub that ended within `age_max`, or else starts one without
-    /// blocking. Returns `None` if this storage cannot be scrubbed.
-    fn request_scrub(&self, _age_max: Duration) -> Option<ScrubResult> {
-        None
-    }
+    /// Returns what is known about scrubs and damage, without reading the disk.
+    fn scrub_record(&self) -> ScrubRecord;
+    /// Stores [`ScrubRecord::scheduled_from_s`]. It may block briefly.
+    fn schedule_scrubs_from(&self, seconds: u64);
+    /// Reads all stored data, and updates [`ScrubRecord::damage`] unless it cannot complete.
+    fn scrub(&self) -> BoxFuture<'static, ScrubOutcome>;
     /// How long the oldest pending log write has been waiting, or `None` if no write is pending.
     fn oldest_write_age(&self) -> Option<Duration>;
     /// Reclaims the space of deleted data. It blocks until the compaction has finished.

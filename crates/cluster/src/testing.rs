@@ -8,11 +8,12 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use trellis_rpc::pb::ClockCheckpoint;
 use trellis_types::NodeId;
 
-use crate::{Disk, DiskSpace, Identity, IdentityChange, IdentityRecord};
+use crate::{Disk, DiskSpace, Identity, IdentityChange, IdentityRecord, ScrubOutcome, ScrubRecord};
 
 /// An [`Identity`] that is stored in memory.
 #[derive(Debug)]
@@ -79,6 +80,7 @@ pub struct MemoryDisk {
     compactions: AtomicU64,
     quarantine_reason: Mutex<Option<String>>,
     clock_checkpoint: Mutex<Option<ClockCheckpoint>>,
+    scrub_record: Mutex<ScrubRecord>,
 }
 
 impl MemoryDisk {
@@ -90,6 +92,7 @@ impl MemoryDisk {
             compactions: AtomicU64::new(0),
             quarantine_reason: Mutex::new(None),
             clock_checkpoint: Mutex::new(None),
+            scrub_record: Mutex::default(),
         }
     }
 
@@ -126,6 +129,18 @@ impl Disk for MemoryDisk {
 
     fn state_bytes(&self) -> u64 {
         0
+    }
+
+    fn scrub_record(&self) -> ScrubRecord {
+        self.scrub_record.lock().clone()
+    }
+
+    fn schedule_scrubs_from(&self, seconds: u64) {
+        self.scrub_record.lock().scheduled_from_s = seconds;
+    }
+
+    fn scrub(&self) -> BoxFuture<'static, ScrubOutcome> {
+        Box::pin(async { ScrubOutcome::Intact })
     }
 
     fn oldest_write_age(&self) -> Option<Duration> {

@@ -60,9 +60,31 @@ pub enum Reachability {
     Connected,
     /// The host is up, but no process listens on the port.
     Refused,
-    /// Any other failure: the name does not resolve, the host is down, or the network is
-    /// partitioned.
+    /// The name does not resolve, the host is down, or the network is partitioned.
     Unreachable,
+    /// The attempt failed for a local reason, such as a lack of file descriptors, and says nothing
+    /// about the address.
+    Unknown,
+}
+
+impl Reachability {
+    /// Whether a process may be running at the address, even if it does not respond.
+    pub fn may_be_running(self) -> bool {
+        matches!(self, Self::Connected | Self::Unknown)
+    }
+}
+
+impl From<io::ErrorKind> for Reachability {
+    fn from(kind: io::ErrorKind) -> Self {
+        match kind {
+            io::ErrorKind::ConnectionRefused => Self::Refused,
+            io::ErrorKind::HostUnreachable
+            | io::ErrorKind::NetworkUnreachable
+            | io::ErrorKind::NotFound
+            | io::ErrorKind::TimedOut => Self::Unreachable,
+            _ => Self::Unknown,
+        }
+    }
 }
 
 /// This node's connections to other nodes, one per node and [`ChannelKind`].
@@ -203,8 +225,7 @@ impl Peers {
     pub async fn probe(&self, address: &str) -> Reachability {
         match self.context.network.probe(address).await {
             Ok(_) => Reachability::Connected,
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Reachability::Refused,
-            Err(_) => Reachability::Unreachable,
+            Err(error) => error.kind().into(),
         }
     }
 }

@@ -1,12 +1,9 @@
 //! Queries other nodes on behalf of `restore` and `recover`, which run while the local node is
 //! stopped.
 
-use std::{io::ErrorKind, sync::Arc};
-
-use futures::future::join_all;
 use trellis_consensus::Member;
-use trellis_node::cluster::{SurveyResponse, survey};
-use trellis_rpc::Network;
+use trellis_node::cluster::{NoResponse, SurveyResponse, survey};
+use trellis_rpc::Reachability;
 use trellis_types::NodeId;
 
 use crate::{
@@ -18,37 +15,6 @@ use crate::{
 /// Each queried member, with its response or the reason why there was none.
 pub(crate) type PeerResponses = Vec<(Member, Result<SurveyResponse, NoResponse>)>;
 
-/// Why a member did not respond.
-pub(crate) struct NoResponse {
-    pub(crate) reason: String,
-    presence: Presence,
-}
-
-/// What a connection attempt shows about a member that did not respond.
-#[derive(PartialEq)]
-enum Presence {
-    /// Its machine refuses the connection.
-    Stopped,
-    /// Its machine is either lost or behind a network partition.
-    Unreachable,
-    /// It accepts connections, or the attempt failed for a local reason.
-    Unknown,
-}
-
-impl Presence {
-    fn from_error(kind: ErrorKind) -> Self {
-        match kind {
-            ErrorKind::ConnectionRefused => Self::Stopped,
-            ErrorKind::HostUnreachable
-            | ErrorKind::NetworkUnreachable
-            | ErrorKind::NotFound
-            | ErrorKind::TimedOut => Self::Unreachable,
-            // Any other error, such as a lack of file descriptors, says nothing about the member.
-            _ => Self::Unknown,
-        }
-    }
-}
-
 /// Asks `members` for their identity and Raft state, using the node's peer TLS settings.
 pub(crate) fn survey_blocking(
     settings: &Settings,
@@ -59,37 +25,14 @@ pub(crate) fn survey_blocking(
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
-    let results = runtime.block_on(survey(Arc::clone(&network), members));
-    let network = network.as_ref();
-    let responses = results.into_iter().map(|(member, result)| async move {
-        let result = match result {
-            Ok(response) => Ok(response),
-            Err(reason) => Err(probe(network, &member.address, reason).await),
-        };
-        (member, result)
-    });
-    Ok(runtime.block_on(join_all(responses)))
-}
-
-/// Finds out whether anything listens at an address where a hello has failed for `reason`.
-async fn probe(network: &dyn Network, address: &str, reason: String) -> NoResponse {
-    match network.probe(address).await {
-        Ok(()) => NoResponse {
-            reason: format!("accepts connections but does not answer: {reason}"),
-            presence: Presence::Unknown,
-        },
-        Err(error) => NoResponse {
-            reason,
-            presence: Presence::from_error(error.kind()),
-        },
-    }
+    Ok(runtime.block_on(survey(network, members)))
 }
 
 /// Returns a warning line for each unreachable member. Such a member causes no refusal, because
 /// lost machines are the usual reason to restore or recover.
 pub(crate) fn unreachable_warnings(responses: &PeerResponses) -> String {
     responses.iter().filter_map(|(member, result)| match result {
-        Err(failure) if failure.presence == Presence::Unreachable => Some(format!(
+        Err(failure) if failure.reachability == Reachability::Unreachable => Some(format!(
             "warning: {} is unreachable from here and may still be serving; make sure that it is stopped before you \
              start this node, or two clusters could run the same jobs\n",
             member.address
@@ -101,7 +44,7 @@ pub(crate) fn unreachable_warnings(responses: &PeerResponses) -> String {
 /// Returns a refusal if a member has not responded but may be running.
 pub(crate) fn unanswered(responses: &PeerResponses) -> Option<String> {
     responses.iter().find_map(|(member, result)| match result {
-        Err(failure) if failure.presence == Presence::Unknown => Some(format!(
+        Err(failure) if failure.reachability.may_be_running() => Some(format!(
             "cannot tell whether {} at {} is still serving ({}); with peer TLS, pass the node's configuration with \
              --config FILE; otherwise check the certificates and peer_allow, and stop that process if it hangs; if you \
              are sure that no node of the cluster runs there, pass --force",
@@ -130,6 +73,8 @@ pub(crate) fn configured(settings: &Settings) -> Vec<Member> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind;
+
     use super::*;
 
     #[test]
@@ -146,7 +91,7 @@ mod tests {
             };
             let failure = NoResponse {
                 reason: kind.to_string(),
-                presence: Presence::from_error(kind),
+                reachability: kind.into(),
             };
             let responses = vec![(member, Err(failure))];
             assert_eq!(unreachable_warnings(&responses).contains("n2:11301"), warns);

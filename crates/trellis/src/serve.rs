@@ -15,7 +15,7 @@ mod open;
 pub(crate) mod process;
 mod removed;
 pub(crate) mod runtimes;
-pub(crate) mod scrub;
+mod scrub;
 pub(crate) mod security;
 mod shutdown;
 pub(crate) mod signals;
@@ -24,6 +24,7 @@ pub(crate) mod socket_store;
 mod startup;
 pub(crate) mod storage;
 pub(crate) mod systemd;
+pub(crate) mod verification;
 
 use std::{io, net::TcpListener, sync::Arc};
 

@@ -271,6 +271,7 @@ impl Cluster {
                 jobs_max: self.jobs_max,
                 default_messages_max,
                 slow_node_delay: timers.slow_node_delay(),
+                scrub_period: Duration::ZERO,
             },
             version: "0.0.0-test".to_owned(),
         };

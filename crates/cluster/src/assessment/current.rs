@@ -36,7 +36,7 @@ pub(super) fn unknown(context: &ClusterContext, note: &str) -> Assessment {
     let verdicts = voters.map(|member| VoterVerdict {
         node: member.id.to_string(),
         name: member.name.clone(),
-        may_stop: member.id == context.id() && context.quarantine_reason.get().is_some(),
+        may_stop: member.id == context.id() && context.faults.quarantine_reason.get().is_some(),
         ..VoterVerdict::default()
     });
     let warnings = own_warnings(context).into_iter();

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use trellis_api::assessment::{Assessment, Warning, WarningKind};
+use trellis_api::assessment::{Assessment, DRAINING, Warning, WarningKind};
 use trellis_consensus::{Consensus, Member, Membership, RaftMetrics, time};
 use trellis_rpc::{TLS_FAILURE, pb::SelfCheck};
 use trellis_tls::OWN_CERTIFICATE;
@@ -14,8 +14,7 @@ use super::{
 };
 use crate::{
     ClusterContext,
-    health::{member_table::MemberReport, stall::STALL_TIMEOUT},
-    membership::probe::is_live,
+    health::{contact::Contacts, member_table::MemberReport, stall::STALL_TIMEOUT},
     timeouts::STATUS_REPORT_AGE_MAX,
 };
 
@@ -32,6 +31,7 @@ struct Collector<'a> {
     context: &'a ClusterContext,
     consensus: &'a Consensus,
     metrics: RaftMetrics,
+    contacts: Contacts,
     trial: &'a Trial,
     /// The fresh self-checks. An entry is `None` for a member of an earlier release.
     self_checks: BTreeMap<NodeId, Option<SelfCheck>>,
@@ -44,6 +44,7 @@ pub(super) fn assess(context: &ClusterContext, consensus: &Consensus, trial: &Tr
         context,
         consensus,
         metrics: consensus.metrics(),
+        contacts: Contacts::now(context),
         trial,
         self_checks: fresh_self_checks(context, trial),
     };
@@ -91,17 +92,6 @@ pub(super) fn synced_index(
     metrics.peers.iter().find(|peer| peer.node == node)?.matched
 }
 
-/// Whether `node` has recently sent a report, or acknowledged a Raft message of this node.
-pub(super) fn is_running(context: &ClusterContext, metrics: &RaftMetrics, node: NodeId) -> bool {
-    let progress = metrics.peers.iter().find(|peer| peer.node == node);
-    let ack_age = progress.and_then(|peer| peer.ack_age);
-    node == context.id()
-        || ack_age.is_some_and(|age| age <= STATUS_REPORT_AGE_MAX)
-        || context
-            .member_table
-            .has_report_within(node, STATUS_REPORT_AGE_MAX)
-}
-
 impl Collector<'_> {
     fn leads(&self) -> bool {
         self.metrics.role.leader_term().is_some()
@@ -134,16 +124,26 @@ impl Collector<'_> {
         {
             return Condition::Lost("is quarantined".to_owned());
         }
-        if !is_running(context, &self.metrics, node) {
-            let probes = context.member_probes.lock();
-            let cause = probes
-                .get(&node)
-                .map_or("no recent contact", |probe| &probe.reason);
+        let contact = self.contacts.with(node);
+        if !contact.stores() {
+            let cause = contact.why_absent().unwrap_or("no recent contact");
             return Condition::Lost(format!("is absent ({cause})"));
         }
         let report = report.filter(|(_, age)| *age <= STATUS_REPORT_AGE_MAX);
-        if let Some(reason) = self.impairment(node, report.as_ref()) {
+        let own_account = match self.self_check(node) {
+            Some(check) => check.impairment.clone(),
+            None => self.inferred_impairment(node, report.as_ref().map(|(report, _)| report)),
+        };
+        let observed = self.observed_impairment(node, report.as_ref());
+        let has_failed_check = matches!(self.trial.self_checks.get(&node), Some(Err(_)));
+        if own_account.as_deref() == Some(DRAINING) && observed.is_none() && !has_failed_check {
+            return Condition::Draining;
+        }
+        if let Some(reason) = own_account.or(observed) {
             return Condition::Impaired(reason);
+        }
+        if !contact.serves() {
+            return Condition::Impaired("is not serving clients".to_owned());
         }
         if let Some(Err(error)) = self.trial.self_checks.get(&node) {
             return Condition::Unknown(format!("did not answer the check ({error})"));
@@ -160,28 +160,20 @@ impl Collector<'_> {
         Condition::Healthy
     }
 
-    fn impairment(
+    /// Returns what this node has observed that keeps `node` from storing entries in time.
+    fn observed_impairment(
         &self,
         node: NodeId,
         report: Option<&(MemberReport, Duration)>,
     ) -> Option<String> {
         let context = self.context;
-        let own_account = match self.self_check(node) {
-            Some(check) => check.impairment.clone(),
-            None => self.inferred_impairment(node, report.map(|(report, _)| report)),
-        };
-        if own_account.is_some() {
-            return own_account;
-        }
         if let Some(evidence) = context.slow_reason(node) {
             return Some(format!("is slow ({evidence})"));
         }
         if let Some(reason) = context.catch_up_failures.lock().get(&node) {
             return Some(format!("is not catching up ({reason})"));
         }
-        // If most disks are low, the cluster refuses puts, and those voters still store the rest.
-        let low_disk = context.low_disk_voters.lock().clone();
-        if low_disk.contains_key(&node) && low_disk.len() <= context.membership().minority() {
+        if context.low_disk_minority().contains(&node) {
             return Some("is low on disk space".to_owned());
         }
         if self
@@ -190,9 +182,6 @@ impl Collector<'_> {
         {
             return Some("has not stored the latest entries".to_owned());
         }
-        if !is_live(context, node) {
-            return Some("is not serving clients".to_owned());
-        }
         None
     }
 
@@ -200,7 +189,7 @@ impl Collector<'_> {
     fn inferred_impairment(&self, node: NodeId, report: Option<&MemberReport>) -> Option<String> {
         let probes = self.context.assessment.probes.lock();
         if probes.get(&node).is_some_and(|probe| probe.is_draining) {
-            return Some("is draining".to_owned());
+            return Some(DRAINING.to_owned());
         }
         report?
             .cannot_lead

@@ -13,13 +13,13 @@ use trellis_types::NodeId;
 
 use super::{
     current,
-    evidence::{self, Trial, is_running, synced_index},
+    evidence::{self, Trial, synced_index},
     self_check::{self, PROBE_TIMEOUT},
 };
 use crate::{
     ClusterContext, forward_target,
-    membership::probe::is_live,
-    peer_client::{self, CallError, NO_RESPONSE, describe_rpc_error},
+    health::contact::Contacts,
+    peer_client::{self, CallError},
 };
 
 /// How long a voter has to sync a new entry, and to repeat its self-check.
@@ -74,9 +74,9 @@ async fn try_voters(context: &ClusterContext) -> Option<Assessment> {
     }
     wait_for_liveness(context, consensus).await;
     let membership = consensus.membership();
-    let metrics = consensus.metrics();
+    let contacts = Contacts::now(context);
     let mut running: Vec<NodeId> = membership.all_voters().into_iter().collect();
-    running.retain(|node| is_running(context, &metrics, *node));
+    running.retain(|node| contacts.with(*node).stores());
 
     let mut inspections = Vec::new();
     for member in running
@@ -105,14 +105,18 @@ async fn try_voters(context: &ClusterContext) -> Option<Assessment> {
 /// Waits briefly for each running voter that is not live and has reported no reason for that. A new
 /// leader has no answers to its pings yet, and would report that healthy voters are not serving.
 async fn wait_for_liveness(context: &ClusterContext, consensus: &Consensus) {
-    let is_awaited = |node: &NodeId| {
-        !is_live(context, *node)
-            && is_running(context, &consensus.metrics(), *node)
-            && !context.assessment.has_reported_impairment(*node)
-    };
     let voters = consensus.membership().all_voters();
+    let is_any_awaited = || {
+        let contacts = Contacts::now(context);
+        voters.iter().any(|node| {
+            let contact = contacts.with(*node);
+            contact.stores()
+                && !contact.serves()
+                && !context.assessment.has_reported_impairment(*node)
+        })
+    };
     let wait = async {
-        while voters.iter().any(is_awaited) {
+        while is_any_awaited() {
             sleep(POLL_INTERVAL).await;
         }
     };
@@ -176,8 +180,7 @@ async fn inspect(
     let answer = match answer {
         Ok(check) => Ok(check),
         Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => return None,
-        Err(CallError::Failed(status)) => Err(describe_rpc_error(&status)),
-        Err(CallError::TimedOut) => Err(NO_RESPONSE.to_owned()),
+        Err(error) => Err(error.to_string()),
     };
     Some((member.id, answer))
 }

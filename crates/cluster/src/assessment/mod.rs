@@ -10,4 +10,4 @@ mod evidence;
 pub(crate) mod guard;
 pub(crate) mod self_check;
 pub(crate) mod state;
-mod verdict;
+pub(crate) mod verdict;

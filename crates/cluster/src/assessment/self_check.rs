@@ -1,9 +1,6 @@
 //! The evidence that a node collects about itself: its disk, its new connections and its warnings.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -17,8 +14,9 @@ use super::state::ConnectionProbe;
 use crate::{
     ClusterContext,
     bootstrap::replacement::{awaited_members, fork_cause, fork_next_step},
-    peer_client::{self, CallError, NO_RESPONSE, describe_rpc_error},
-    timeouts::{REPORT_INTERVAL, STATUS_REPORT_AGE_MAX},
+    health::contact::Contacts,
+    peer_client,
+    timeouts::REPORT_INTERVAL,
 };
 
 /// How often a working connection is tested again. Established connections outlive a wrong
@@ -29,8 +27,6 @@ const PROBE_AGE_MAX: Duration = Duration::from_secs(40);
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The padding of a probe exceeds a jumbo frame, so that it fills at least one packet.
 static PADDING: [u8; 10_000] = [0; 10_000];
-/// How long a write of the clock checkpoint may hang or keep failing on a working disk.
-const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Builds this node's self-check from what it already knows.
 pub(crate) fn build(context: &ClusterContext) -> pb::SelfCheck {
@@ -38,7 +34,7 @@ pub(crate) fn build(context: &ClusterContext) -> pb::SelfCheck {
     let probes = context.assessment.probes.lock().clone();
     let inspectors = context.assessment.inspectors.lock().clone();
     pb::SelfCheck {
-        impairment: impairment(context, &warnings).map(str::to_owned),
+        impairment: context.impairment().map(str::to_owned),
         connections: probes
             .into_iter()
             .filter(|(_, probe)| time::since(probe.started_at) <= PROBE_AGE_MAX)
@@ -77,11 +73,9 @@ pub(crate) async fn repeat(context: &ClusterContext, voters: &[NodeId]) -> pb::S
 }
 
 pub(super) fn own_warnings(context: &ClusterContext) -> Vec<Warning> {
-    let inspectors = context.assessment.inspectors.lock().clone();
-    let mut warnings: Vec<Warning> = inspectors
-        .iter()
-        .flat_map(|inspector| inspector.warnings())
-        .collect();
+    let scrub_record = context.disk.scrub_record();
+    let mut warnings = Vec::from_iter(context.scrub_schedule.lock().warning(scrub_record));
+    warnings.extend(context.assessment.inspector_warnings());
     if let Some(cause) = fork_cause(context) {
         warnings.push(Warning::new(
             WarningKind::SplitBrain,
@@ -105,34 +99,11 @@ pub(super) fn own_warnings(context: &ClusterContext) -> Vec<Warning> {
     warnings
 }
 
-fn impairment(context: &ClusterContext, warnings: &[Warning]) -> Option<&'static str> {
-    let has_warning = |kind| warnings.iter().any(|warning| warning.is(kind));
-    let write_time = context.assessment.unconfirmed_write.lock().map(time::since);
-    if context.excluded.load(Ordering::Relaxed) {
-        Some("is low on disk space")
-    } else if context.stalled.load(Ordering::Relaxed) {
-        Some("has stalled while it writes or applies entries")
-    } else if write_time > Some(WRITE_TIME_MAX) {
-        Some("cannot write to its data directory")
-    } else if has_warning(WarningKind::DataDamaged) {
-        Some("has damaged data")
-    } else if has_warning(WarningKind::CertificateRefused) {
-        Some("has a certificate that its peers would refuse")
-    } else if context.is_draining() && !context.drain_progress.lock().is_needed {
-        Some("is draining")
-    } else {
-        None
-    }
-}
-
 /// Tests new connections to the other voters that are running. Never returns.
 pub(crate) async fn probe_periodically(context: Arc<ClusterContext>) {
-    let is_due = |node: NodeId| {
-        let is_running = context
-            .member_table
-            .has_report_within(node, STATUS_REPORT_AGE_MAX);
+    let is_due = |contacts: &Contacts, node: NodeId| {
         let mut probes = context.assessment.probes.lock();
-        if !is_running {
+        if !contacts.with(node).stores() {
             // The voter may return with another certificate or address.
             probes.remove(&node);
             return false;
@@ -147,7 +118,8 @@ pub(crate) async fn probe_periodically(context: Arc<ClusterContext>) {
         })
     };
     loop {
-        probe_voters(&context, is_due).await;
+        let contacts = Contacts::now(&context);
+        probe_voters(&context, |node| is_due(&contacts, node)).await;
         sleep_until(time::next_tick(REPORT_INTERVAL)).await;
     }
 }
@@ -187,8 +159,7 @@ async fn probe(context: &ClusterContext, member: &Member) {
     let error = match &reply {
         Ok(reply) if reply.from == member.id.0 => None,
         Ok(_) => Some(format!("another node responds at {}", member.address)),
-        Err(CallError::Failed(status)) => Some(describe_rpc_error(status)),
-        Err(CallError::TimedOut) => Some(NO_RESPONSE.to_owned()),
+        Err(error) => Some(error.to_string()),
     };
     let is_draining = reply.is_ok_and(|reply| reply.draining);
     let mut probes = context.assessment.probes.lock();

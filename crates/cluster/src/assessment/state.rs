@@ -43,9 +43,6 @@ pub(super) struct ConnectionProbe {
 #[derive(Default)]
 pub(crate) struct AssessmentState {
     pub(crate) inspectors: Mutex<Vec<Arc<dyn Inspector>>>,
-    /// The start of the oldest write of the clock checkpoint that has not succeeded yet. Those
-    /// writes show whether the disk of an idle node works.
-    pub(crate) unconfirmed_write: Mutex<Option<Instant>>,
     pub(super) probes: Mutex<BTreeMap<NodeId, ConnectionProbe>>,
     /// The latest self-check of each member and its arrival. It is `None` for an earlier release.
     pub(super) self_checks: Mutex<BTreeMap<NodeId, (Option<SelfCheck>, Instant)>>,
@@ -63,6 +60,14 @@ pub(crate) struct AssessmentState {
 }
 
 impl AssessmentState {
+    pub(crate) fn inspector_warnings(&self) -> Vec<Warning> {
+        let inspectors = self.inspectors.lock().clone();
+        inspectors
+            .iter()
+            .flat_map(|inspector| inspector.warnings())
+            .collect()
+    }
+
     pub(crate) fn record_self_check(&self, node: NodeId, check: Option<SelfCheck>) {
         self.self_checks.lock().insert(node, (check, time::now()));
     }

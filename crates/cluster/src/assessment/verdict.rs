@@ -1,9 +1,9 @@
-//! The only definition of which voters count, how many can fail, and which may stop.
+//! The only definition of which voters count, how many can fail, and which may stop or leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trellis_api::assessment::{Assessment, VoterVerdict};
-use trellis_consensus::Membership;
+use trellis_api::assessment::{Assessment, DRAINING, VoterVerdict};
+use trellis_consensus::{Member, Membership};
 use trellis_types::NodeId;
 
 /// What the evidence shows about one voter by itself. Each text follows the voter's name.
@@ -11,6 +11,8 @@ use trellis_types::NodeId;
 pub(super) enum Condition {
     /// The voter stores new entries in time.
     Healthy,
+    /// The voter is healthy, but about to stop. It still votes, but no other stop may rely on it.
+    Draining,
     /// The voter runs, but the cluster cannot rely on it.
     Impaired(String),
     /// The voter is down or quarantined, so stopping it takes nothing away.
@@ -50,6 +52,7 @@ pub(super) fn decide(
             counts: counting.contains(node),
             reason: match &voter.condition {
                 Condition::Healthy => None,
+                Condition::Draining => Some(DRAINING.to_owned()),
                 Condition::Impaired(reason)
                 | Condition::Lost(reason)
                 | Condition::Unknown(reason) => Some(reason.clone()),
@@ -61,13 +64,16 @@ pub(super) fn decide(
     let mut verdicts: Vec<_> = voters.iter().map(verdict_on).collect();
     verdicts.sort_by(|one, other| one.name.cmp(&other.name));
 
-    // During a membership change, each of the two sets of voters needs a majority.
-    let spare = |set: &BTreeSet<NodeId>| {
-        set.intersection(&counting)
-            .count()
-            .saturating_sub(set.len() / 2 + 1)
-    };
-    let tolerance = membership.voters.iter().map(spare).min().unwrap_or(0);
+    // The tolerance says what a failure would do now. With three voters of which one is draining,
+    // it is 1, although neither of the others may stop.
+    let mut with_draining = evidence.clone();
+    for voter in with_draining.values_mut() {
+        if voter.condition == Condition::Draining {
+            voter.condition = Condition::Healthy;
+        }
+    }
+    let voting = healthy(&discount_unconnected(with_draining, leader));
+    let tolerance = spare_voters(membership, &counting).max(spare_voters(membership, &voting));
     let unknown = names_where(&voters, |voter| {
         matches!(voter.condition, Condition::Unknown(_))
     });
@@ -89,6 +95,46 @@ pub(super) fn decide(
         voters: verdicts,
         warnings: Vec::new(),
     }
+}
+
+/// Returns how many of `available` are not needed for a majority. During a membership change, each
+/// of the two sets of voters needs one.
+fn spare_voters(membership: &Membership, available: &BTreeSet<NodeId>) -> usize {
+    let spare = |set: &BTreeSet<NodeId>| {
+        let count = set.intersection(available).count();
+        count.saturating_sub(set.len() / 2 + 1)
+    };
+    membership.voters.iter().map(spare).min().unwrap_or(0)
+}
+
+/// Refuses to remove a voter unless a majority of the others counts. A voter that is known not to
+/// count takes nothing away, so one other voter with an intact copy of the data is enough for it.
+pub(crate) fn check_removal_leaves_majority(
+    assessment: &Assessment,
+    removed: &Member,
+) -> Result<(), String> {
+    let Member { id, name, .. } = removed;
+    let mut others = assessment.clone();
+    others.voters.retain(|voter| voter.node != id.to_string());
+    let counting = others.voters.iter().filter(|voter| voter.counts).count();
+    if counting == 0 {
+        return Err(format!(
+            "{name} may have the only intact copy of the data, because no other voter is known to be healthy; \
+             correct what `trellis status` reports about the others, or pass `--force`"
+        ));
+    }
+    // Just after an election, a healthy voter may not count because it has not reported yet. The
+    // tolerance is then unknown.
+    let is_known = assessment.failure_tolerance.is_some();
+    let is_bad = |voter: &VoterVerdict| !voter.counts && (is_known || voter.may_stop);
+    if counting > others.voters.len() / 2 || assessment.voter(*id).is_some_and(is_bad) {
+        return Ok(());
+    }
+    Err(format!(
+        "without {name}, no majority of the voters would be healthy ({}); correct that or remove those voters \
+         first, or pass `--force`",
+        others.problems().join("; ")
+    ))
 }
 
 /// Changes the condition of voters until the remaining healthy ones can all connect to each other.
@@ -159,6 +205,15 @@ mod tests {
 
     /// Returns the tolerance and the names of the voters that may stop. Voter 1 leads.
     fn outcome(count: u64, change: impl Fn(u64, &mut Evidence)) -> (Option<u32>, String) {
+        let assessment = assess(count, change);
+        let stoppable = assessment.voters.into_iter().filter(|voter| voter.may_stop);
+        (
+            assessment.failure_tolerance,
+            stoppable.map(|voter| voter.name).collect(),
+        )
+    }
+
+    fn assess(count: u64, change: impl Fn(u64, &mut Evidence)) -> Assessment {
         let ids = || (1..=count).map(NodeId);
         let voters = ids().map(|node| {
             let mut evidence = Evidence {
@@ -173,12 +228,54 @@ mod tests {
             voters: vec![ids().collect()],
             ..Membership::default()
         };
-        let assessment = decide(&voters.collect(), &membership, Some(NodeId(1)));
-        let stoppable = assessment.voters.into_iter().filter(|voter| voter.may_stop);
-        (
-            assessment.failure_tolerance,
-            stoppable.map(|voter| voter.name).collect(),
-        )
+        decide(&voters.collect(), &membership, Some(NodeId(1)))
+    }
+
+    #[test]
+    fn a_removal_needs_a_majority_that_counts_unless_the_voter_is_bad() {
+        // One letter for each voter, of which the last is removed.
+        for (conditions, is_allowed) in [
+            ("HHHHH", true),
+            ("HHHIH", true),
+            ("HHIIH", false),
+            ("HHDLH", false),
+            ("HHHII", true),
+            ("HHIIL", true),
+            ("HHIUL", true),
+            ("HHIIU", false),
+            ("HH", true),
+            ("IH", false),
+            ("IL", false),
+        ] {
+            let count = conditions.len() as u64;
+            let assessment = assess(count, |node, evidence| {
+                evidence.condition = match conditions.as_bytes()[node as usize - 1] {
+                    b'H' => Condition::Healthy,
+                    b'D' => Condition::Draining,
+                    b'I' => Condition::Impaired(String::new()),
+                    b'L' => Condition::Lost(String::new()),
+                    _ => Condition::Unknown(String::new()),
+                };
+            });
+            let removed = Member {
+                id: NodeId(count),
+                name: count.to_string(),
+                address: String::new(),
+            };
+            let result = check_removal_leaves_majority(&assessment, &removed);
+            assert_eq!(result.is_ok(), is_allowed, "{conditions}: {result:?}");
+        }
+    }
+
+    #[test]
+    fn a_draining_voter_adds_to_the_tolerance_only_if_it_can_connect() {
+        let isolated = outcome(3, |node, evidence| {
+            if node == 3 {
+                evidence.condition = Condition::Draining;
+                evidence.connections = Some([(NodeId(2), Err(String::new()))].into());
+            }
+        });
+        assert_eq!(isolated, (Some(0), "3".to_owned()));
     }
 
     #[test]
@@ -188,6 +285,7 @@ mod tests {
             (2, Condition::Healthy, Some(0), ""),
             (2, Condition::Lost(String::new()), Some(0), "2"),
             (3, Condition::Healthy, Some(1), "123"),
+            (3, Condition::Draining, Some(1), "3"),
             (3, Condition::Impaired(String::new()), Some(0), "3"),
             (3, Condition::Unknown(String::new()), None, "3"),
             (5, Condition::Unknown(String::new()), Some(1), "12345"),

@@ -2,10 +2,10 @@
 //!
 //! `plan` decides and `task` carries out its steps, also for a node that replaces a dead one.
 //! `replacement` concerns something else: a whole cluster that a restore or recovery has created in
-//! place of another. `siblings` looks for a second such cluster, and `lineage` decides between
+//! place of another. `siblings` looks for a second such cluster, and `ancestry` decides between
 //! them.
 
-mod lineage;
+mod ancestry;
 pub(crate) mod plan;
 pub(crate) mod replacement;
 pub(crate) mod siblings;

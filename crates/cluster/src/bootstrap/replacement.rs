@@ -21,7 +21,7 @@ use trellis_consensus::time;
 use trellis_rpc::{ClusterId, pb};
 use trellis_types::manual_link;
 
-use super::{lineage::Lineage, plan::Seed};
+use super::{ancestry::Ancestry, plan::Seed};
 use crate::{ClusterContext, HelloError, IdentityChange};
 
 /// How often the first node checks whether all initial members are voters.
@@ -70,7 +70,7 @@ pub(crate) async fn await_initial_members(context: Arc<ClusterContext>) {
 
 /// Checks whether a hello response comes from a cluster that has replaced this node's cluster.
 pub(crate) fn on_hello_reply(context: &ClusterContext, reply: &pb::HelloReply, address: &str) {
-    let (Some(old), Some(other)) = (context.cluster(), Lineage::from_reply(reply)) else {
+    let (Some(old), Some(other)) = (context.cluster(), Ancestry::from_reply(reply)) else {
         return;
     };
     if !other.descends_from(old) {

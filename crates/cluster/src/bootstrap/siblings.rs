@@ -6,28 +6,17 @@
 //! fork. The sender and the receiver of a probe make the same decision, so it is enough that one
 //! lists the other. See ADR 0038.
 
-use std::{sync::Arc, time::Duration};
-
 use futures::future::join_all;
-use tokio::time::{sleep_until, timeout};
-use trellis_consensus::time;
-use trellis_rpc::{Reachability, pb};
+use trellis_rpc::pb;
 use trellis_types::{NodeId, manual_link};
 
-use super::{lineage::Lineage, replacement::record_fork};
+use super::{ancestry::Ancestry, replacement::record_fork};
 use crate::{
     ClusterContext, HelloError,
     lifecycle::Stage,
-    peer_client::{self, CallError, NO_RESPONSE, describe_rpc_error},
+    peer_client::{self, CallError, classify_failed_hello},
     startup::requests::{Backoff, REQUEST_TIMEOUT},
-    timeouts::STATUS_REPORT_AGE_MAX,
 };
-
-/// The delay between two rounds of probes on a running node.
-const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How long a connection attempt may take, including the name resolution.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Before the first start of a restored or recovered cluster, waits until each configured peer has
 /// responded or is absent. Returns at once on any other start.
@@ -65,42 +54,26 @@ pub(crate) async fn check_first_start(context: &ClusterContext) -> Result<(), He
     }
 }
 
-/// Probes `address`. Fails if it accepts connections, but does not say which node it is.
+/// Probes `address`. Fails if a process may be running there, but does not say which node it is.
 async fn identify(context: &ClusterContext, address: &str) -> Result<(), String> {
-    let cause = match probe(context, address).await {
-        Ok(()) => return Ok(()),
-        Err(CallError::Failed(status)) => describe_rpc_error(&status),
-        Err(CallError::TimedOut) => NO_RESPONSE.to_owned(),
+    let Err(error) = probe(context, address).await else {
+        return Ok(());
     };
-    match timeout(CONNECT_TIMEOUT, context.peers.probe(address)).await {
-        Ok(Reachability::Connected) => Err(format!(
-            "{address} accepts connections but gives no usable answer ({cause})"
-        )),
-        Ok(Reachability::Refused | Reachability::Unreachable) | Err(_) => Ok(()),
+    let failure = classify_failed_hello(&context.peers, address, error).await;
+    if failure.reachability.may_be_running() {
+        return Err(format!("{address} {}", failure.reason));
     }
+    Ok(())
 }
 
-/// In a restored or recovered cluster, periodically probes the configured addresses at which no
-/// member is live. Never returns.
-pub(crate) async fn watch_for_siblings(context: Arc<ClusterContext>) {
-    loop {
-        sleep_until(time::next_tick(PROBE_INTERVAL)).await;
-        // A node that joins learns of the ancestors only when it has received the state.
-        if context.ancestors().is_empty() {
-            continue;
-        }
-        let mut addresses = configured_addresses(&context);
-        for member in context.membership().members.into_values() {
-            if context
-                .member_table
-                .has_report_within(member.id, STATUS_REPORT_AGE_MAX)
-            {
-                addresses.retain(|address| *address != member.address);
-            }
-        }
-        let probes = addresses.iter().map(|address| probe(&context, address));
-        join_all(probes).await;
+/// Returns the addresses at which a running node looks for siblings (`health::greetings`). Only a
+/// restored or recovered cluster has any.
+pub(crate) fn addresses_to_watch(context: &ClusterContext) -> Vec<String> {
+    // A node that joins learns of the ancestors only when it has received the state.
+    if context.ancestors().is_empty() {
+        return Vec::new();
     }
+    configured_addresses(context)
 }
 
 /// Returns the addresses to probe. A clone has the ancestors of its original, so it must not probe
@@ -114,7 +87,8 @@ fn configured_addresses(context: &ClusterContext) -> Vec<String> {
     config.addresses()
 }
 
-async fn probe(context: &ClusterContext, address: &str) -> Result<(), CallError> {
+/// Asks the node at `address` where its data comes from, and records a conflict.
+pub(crate) async fn probe(context: &ClusterContext, address: &str) -> Result<(), CallError> {
     let anyone = NodeId::default();
     let request = pb::HelloRequest {
         is_sibling_probe: true,
@@ -122,7 +96,7 @@ async fn probe(context: &ClusterContext, address: &str) -> Result<(), CallError>
     };
     let reply =
         peer_client::hello(&context.peers, anyone, address, REQUEST_TIMEOUT, request).await?;
-    if let Some(other) = Lineage::from_reply(&reply) {
+    if let Some(other) = Ancestry::from_reply(&reply) {
         record_conflict(context, &other, address);
     }
     Ok(())
@@ -131,14 +105,14 @@ async fn probe(context: &ClusterContext, address: &str) -> Result<(), CallError>
 /// Handles a hello from a node that expects a member of its own cluster at this address. Returns
 /// whether the caller has the same jobs as this node.
 pub(crate) fn on_hello(context: &ClusterContext, request: &pb::HelloRequest) -> bool {
-    Lineage::from_request(request)
+    Ancestry::from_request(request)
         .is_some_and(|other| record_conflict(context, &other, &request.address))
 }
 
 /// Records that this node must yield to `other`, or that both are serving. Returns whether they
 /// have the same jobs.
-fn record_conflict(context: &ClusterContext, other: &Lineage, address: &str) -> bool {
-    let own = Lineage::from_request(&context.hello_request(NodeId::default()));
+fn record_conflict(context: &ClusterContext, other: &Ancestry, address: &str) -> bool {
+    let own = Ancestry::from_request(&context.hello_request(NodeId::default()));
     let Some(own) = own.filter(|own| own.conflicts_with(other)) else {
         return false;
     };

@@ -95,7 +95,7 @@ async fn discover(context: &ClusterContext) -> BootstrapStep {
     config.next_step(&DiscoveryRound {
         bound_cluster: context.cluster(),
         responses,
-        expected_elsewhere: context.expected_elsewhere.get().cloned(),
+        expected_elsewhere: context.faults.expected_elsewhere.get().cloned(),
     })
 }
 

@@ -25,6 +25,7 @@ async fn new_context() -> Arc<ClusterContext> {
         jobs_max: 1,
         default_messages_max: 0,
         slow_node_delay: Duration::ZERO,
+        scrub_period: Duration::ZERO,
     };
     let identity = Arc::new(MemoryIdentity::new(NodeId(1)));
     let disk = Arc::new(MemoryDisk::new(1 << 30));
@@ -103,9 +104,15 @@ async fn an_update_that_overlaps_a_quarantine_keeps_clients_blocked() {
     let context = new_context().await;
     let recorder = Arc::new(BlockRecorder::default());
     assert!(context.data_plane.set(recorder.clone()).is_ok());
-    assert!(context.quarantine_reason.set("diverged".into()).is_ok());
-    recorder.block_clients(Some(QUARANTINED));
+    assert!(
+        context
+            .faults
+            .quarantine_reason
+            .set("diverged".into())
+            .is_ok()
+    );
+    recorder.block_clients(Some("quarantined"));
     // This is the last step of an update that began before the quarantine.
     context.update_client_block();
-    assert_eq!(*recorder.0.lock(), Some(QUARANTINED));
+    assert_eq!(*recorder.0.lock(), Some("quarantined"));
 }

@@ -1,6 +1,9 @@
-//! Decides when a leader resigns, and which voter campaigns (design 14 and 18.4).
+//! Decides when a leader steps down, and which voter campaigns (design 14 and 18.4).
 //!
-//! [`resignation`] makes the leader's decision, and [`campaign`] makes each voter's decision.
+//! A leader that knows of its own fault chooses its successor ([`handover`]). One whose followers
+//! are late resigns, and leaves the choice to them.
+//!
+//! [`resignation`] makes that decision, and [`campaign`] makes each voter's decision.
 //! Neither does I/O. Each returns an enum value whose `Display` text gives the reason for the log.
 //! [`lifeline`] and [`poll`] collect a voter's inputs, and [`task`] acts on the voter's decision.
 //!
@@ -8,6 +11,7 @@
 //! rely on the leader lease.
 
 pub(crate) mod campaign;
+pub(crate) mod handover;
 mod lifeline;
 pub(crate) mod poll;
 pub(crate) mod resignation;

@@ -11,14 +11,11 @@ use tracing::{info, warn};
 use trellis_consensus::{Consensus, Membership, Role, time};
 
 use super::{
-    campaign::{Decision, Fitness, State, Voter},
+    campaign::{Decision, State, Voter},
     lifeline::watch_leaders,
     poll::poll_voters,
 };
-use crate::{
-    ClusterContext,
-    membership::{admin, view::transfer_view},
-};
+use crate::ClusterContext;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -40,7 +37,6 @@ pub(crate) async fn control_campaigns(context: Arc<ClusterContext>, consensus: C
     tokio::join!(
         watch_leaders(&context, &consensus, &exited_term),
         campaigner.run(),
-        transfer_while_draining(&context, &consensus),
     );
 }
 
@@ -165,25 +161,6 @@ impl Campaigner<'_> {
         match state {
             State::Led => self.logged.clear(),
             State::LeaderLeft | State::Leaderless => self.logged.push((state, decision)),
-        }
-    }
-}
-
-/// Hands leadership to a fit voter whenever this node leads after its drain has tried to give it
-/// up. The node may have been elected since, or no voter could take over at the time.
-async fn transfer_while_draining(context: &ClusterContext, consensus: &Consensus) {
-    let mut ticks = time::ticker(CHECK_INTERVAL);
-    loop {
-        ticks.tick().await;
-        let has_tried_transfer = context.drain_progress.lock().has_tried_transfer;
-        if has_tried_transfer
-            && context.role().leader_term().is_some()
-            && !admin::has_transfer_just_failed(context)
-            && context.fitness() != Fitness::Fit
-            && let Some(to) = transfer_view(context, consensus).await.fit_transferee()
-            && let Err(error) = admin::transfer_to(context, consensus, to).await
-        {
-            warn!(refused = %error, "this node is draining, but cannot transfer leadership");
         }
     }
 }

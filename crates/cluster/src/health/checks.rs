@@ -9,11 +9,11 @@ use trellis_queue::ServerView;
 use super::stall::STALL_TIMEOUT;
 use crate::{
     ClusterContext, lifecycle::Stage, maintenance::capacity::CapacityLimits,
-    membership::activity::copy_progress, timeouts::QUORUM_ACK_AGE_MAX,
+    membership::activity::own_copy_progress, timeouts::QUORUM_ACK_AGE_MAX,
 };
 
 /// The process is not live if its check for stalls has not run for this long.
-const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(30);
+const STALL_CHECK_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// A node is not ready if its applied index trails the leader's by more entries than this. That is
 /// about ten seconds in a busy cluster.
@@ -90,27 +90,27 @@ impl Health {
 pub(crate) fn health(context: &ClusterContext) -> Health {
     let stage = context.stage.borrow().clone();
     let draining = context.is_draining();
-    let heartbeat_age = time::since(*context.last_heartbeat.lock());
+    let stall_check_age = time::since(*context.stall_checked_at.lock());
     // A removed node stays live while it waits to be stopped. A restart by its supervisor could
     // make it join again.
-    let live = heartbeat_age < HEARTBEAT_AGE_MAX
+    let live = stall_check_age < STALL_CHECK_AGE_MAX
         && !matches!(&stage, Stage::Stopped(reason) if !reason.is_removal());
     let mut checks = vec![Check {
         name: "runtime",
-        ok: heartbeat_age < HEARTBEAT_AGE_MAX,
-        found: format!("last active {} ms ago", heartbeat_age.as_millis()),
+        ok: stall_check_age < STALL_CHECK_AGE_MAX,
+        found: format!("last active {} ms ago", stall_check_age.as_millis()),
     }];
     let (running, found) = match &stage {
         Stage::Bootstrapping(reason) => (false, format!("not part of a cluster: {reason}")),
         Stage::Hello(reason) => (false, format!("not participating: {reason}")),
         Stage::Running if !context.has_log() => (
             false,
-            match copy_progress(context, context.id()) {
+            match own_copy_progress(context) {
                 Some(progress) => format!("{} {progress}", context.name()),
                 None => "participating; waiting for the cluster's first log entry".to_owned(),
             },
         ),
-        Stage::Running => match context.expected_elsewhere.get() {
+        Stage::Running => match context.faults.expected_elsewhere.get() {
             Some(reason) => (false, reason.clone()),
             None => (true, "participating".to_owned()),
         },
@@ -157,7 +157,7 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
         },
     });
 
-    let quarantined = context.quarantine_reason.get();
+    let quarantined = context.faults.quarantine_reason.get();
     checks.push(Check {
         name: "quarantine",
         ok: quarantined.is_none(),
@@ -188,9 +188,9 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
 /// Fails during an unresolved divergence. The leader keeps serving, so its check passes but still
 /// shows the message.
 fn digest_check(context: &ClusterContext) -> Check {
-    let divergence = context.unresolved_divergence.lock().clone();
+    let divergence = context.faults.unresolved_divergence.lock().clone();
     let last_match = context.divergence.lock().last_match(context.id());
-    let is_quarantined = context.quarantine_reason.get().is_some();
+    let is_quarantined = context.faults.quarantine_reason.get().is_some();
     Check {
         name: "digest",
         ok: divergence.is_none() || context.role().leader_term().is_some(),
@@ -215,7 +215,7 @@ fn disk_check(context: &ClusterContext) -> Check {
     const MIB: u64 = 1024 * 1024;
     let own_row = context.member_table.get(context.id());
     let free = own_row.and_then(|(report, _)| Some(report.disk.if_known()?.free / MIB));
-    let excluded = context.excluded.load(Ordering::Relaxed);
+    let excluded = context.faults.excluded.load(Ordering::Relaxed);
     let snapshot_space_error = context
         .consensus
         .get()
@@ -334,7 +334,7 @@ pub(crate) fn leader_check(context: &ClusterContext) -> Check {
                 "last contact with a majority-backed leader {} ms ago",
                 age.as_millis()
             ),
-            None if copy_progress(context, context.id()).is_some() => {
+            None if own_copy_progress(context).is_some() => {
                 "waiting for the leader's state".to_owned()
             }
             None => "no contact with a leader since startup".to_owned(),

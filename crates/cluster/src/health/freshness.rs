@@ -10,7 +10,7 @@ pub(crate) fn is_up_to_date(context: &ClusterContext) -> bool {
     let Some(consensus) = context.consensus.get() else {
         return false;
     };
-    if context.quarantine_reason.get().is_some() {
+    if context.faults.quarantine_reason.get().is_some() {
         return false;
     }
     let latest = leader_position(context, consensus);

@@ -1,4 +1,5 @@
-//! The latest report of each member, which the leader distributes to all nodes.
+//! The latest report of each member, which the leader distributes to all nodes, and the result of
+//! this node's latest hello to it.
 
 use std::{
     collections::BTreeMap,
@@ -56,6 +57,7 @@ pub(crate) struct MemberReport {
 #[derive(Debug, Default)]
 pub(crate) struct MemberTable {
     rows: Mutex<BTreeMap<NodeId, (MemberReport, Instant)>>,
+    greetings: Mutex<BTreeMap<NodeId, Greeting>>,
 }
 
 impl MemberTable {
@@ -96,11 +98,31 @@ impl MemberTable {
             .map(|(report, reported_at)| (report.clone(), time::since(*reported_at)))
     }
 
-    /// Whether the latest report of `node` is at most `age_max` old.
-    pub(crate) fn has_report_within(&self, node: NodeId, age_max: Duration) -> bool {
+    pub(super) fn report_age(&self, node: NodeId) -> Option<Duration> {
         let rows = self.rows.lock();
         rows.get(&node)
-            .is_some_and(|(_, reported_at)| time::since(*reported_at) <= age_max)
+            .map(|(_, reported_at)| time::since(*reported_at))
+    }
+
+    /// Whether the reports of `node` have its wall clock. They lack it if that node or the leader
+    /// runs a release before 0.6.0.
+    pub(super) fn has_wall_clock(&self, node: NodeId) -> bool {
+        let rows = self.rows.lock();
+        rows.get(&node)
+            .is_some_and(|(report, _)| report.wall_ms.is_some())
+    }
+
+    pub(super) fn greeting(&self, node: NodeId) -> Option<Greeting> {
+        self.greetings.lock().get(&node).cloned()
+    }
+
+    pub(super) fn record_greeting(&self, node: NodeId, greeting: Greeting) {
+        self.greetings.lock().insert(node, greeting);
+    }
+
+    /// Drops the results for the members that are no longer greeted, which would become outdated.
+    pub(super) fn retain_greetings(&self, keep: impl Fn(NodeId) -> bool) {
+        self.greetings.lock().retain(|node, _| keep(*node));
     }
 
     /// Returns all reports with their ages.
@@ -126,13 +148,12 @@ fn max_progress(old: DurableProgress, new: DurableProgress) -> DurableProgress {
     }
 }
 
-/// The result of probing a member that is not live.
+/// The result of a hello to a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct MemberProbe {
-    /// Why the member is not live, as a message for the operator.
-    pub(crate) reason: String,
-    /// Whether the member's process responded to the probe.
-    pub(crate) responds: bool,
+pub(super) enum Greeting {
+    Answered,
+    /// Holds the cause, as a message for the operator.
+    Failed(String),
 }
 
 #[cfg(test)]

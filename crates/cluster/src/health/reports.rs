@@ -108,7 +108,7 @@ fn build_report(
         version: context.version.clone(),
         address: context.address.clone(),
         digests: samples.into_iter().map(convert::encode_sample).collect(),
-        quarantined: context.quarantine_reason.get().is_some(),
+        quarantined: context.faults.quarantine_reason.get().is_some(),
         requested_level: context.upgrade.requested_level(),
         is_serving: context
             .data_plane

@@ -13,16 +13,12 @@ use trellis_queue::FEATURE_LEVEL;
 
 use super::{
     checks::{health, puts_refused_reason},
+    contact::Contacts,
     tls,
 };
 use crate::{
-    ClusterContext, DiskSpace,
-    assessment::current,
-    bootstrap::replacement,
-    lifecycle::Stage,
-    maintenance::capacity::CapacityLimits,
-    membership::{activity, probe::is_live},
-    timeouts::STATUS_REPORT_AGE_MAX,
+    ClusterContext, DiskSpace, assessment::current, bootstrap::replacement, lifecycle::Stage,
+    maintenance::capacity::CapacityLimits, membership::activity, timeouts::STATUS_REPORT_AGE_MAX,
     upgrade::progress::upgrade_status,
 };
 
@@ -148,7 +144,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
     let (stage, waits_for) = match &*context.stage.borrow() {
         Stage::Bootstrapping(reason) => ("forming", Some(reason.clone())),
         Stage::Hello(reason) => ("hello", Some(reason.clone())),
-        Stage::Running => ("running", context.expected_elsewhere.get().cloned()),
+        Stage::Running => ("running", context.faults.expected_elsewhere.get().cloned()),
         Stage::Stopped(reason) => ("stopped", Some(reason.to_string())),
     };
     let consensus = context.consensus.get();
@@ -184,7 +180,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
     let leads = context.leader_term().is_some();
     let own_id = context.id();
 
-    let probes = context.member_probes.lock().clone();
+    let contacts = Contacts::now(context);
     let members = membership.members.values().map(|member| {
         let row = context.member_table.get(member.id);
         let progress = metrics
@@ -198,14 +194,12 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
             None if member.id == own_id => Some(last_log),
             None => None,
         };
-        let is_fresh = row
-            .as_ref()
-            .is_some_and(|(_, age)| *age <= STATUS_REPORT_AGE_MAX);
-        let live = is_live(context, member.id);
-        let activity = activity::describe(context, &membership, member);
-        let why_absent = match probes.get(&member.id) {
-            Some(probe) if !live && activity.is_none() => Some(probe.reason.clone()),
-            _ => None,
+        let contact = contacts.with(member.id);
+        let is_fresh = contact.has_reported_within(STATUS_REPORT_AGE_MAX);
+        let activity = activity::describe(context, &membership, member, contact);
+        let why_absent = match activity {
+            Some(_) => None,
+            None => contact.why_absent().map(str::to_owned),
         };
         MemberStatus {
             node: member.id.to_string(),
@@ -213,7 +207,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
             address: member.address.clone(),
             voter: membership.is_voter(member.id),
             leader: leader == Some(member.id),
-            present: live,
+            present: contact.serves(),
             why_absent,
             activity,
             slow: context.slow_reason(member.id),
@@ -223,7 +217,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
                 .filter(|_| leads)
                 .map(|index| last_log.saturating_sub(index)),
             quarantined: match &row {
-                _ if member.id == own_id => Some(context.quarantine_reason.get().is_some()),
+                _ if member.id == own_id => Some(context.faults.quarantine_reason.get().is_some()),
                 Some((report, _)) => {
                     Some(report.quarantined).filter(|quarantined| *quarantined || is_fresh)
                 }
@@ -290,8 +284,9 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
                 value: format!("{:016x}", sample.digest),
             }),
         digest_mismatches: context.digest_mismatches.load(Ordering::Relaxed),
-        quarantined: context.quarantine_reason.get().cloned(),
+        quarantined: context.faults.quarantine_reason.get().cloned(),
         in_doubt: context
+            .faults
             .unresolved_divergence
             .lock()
             .clone()
@@ -316,7 +311,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
         memory_used_bytes: memory.0,
         memory_allowed_bytes: memory.1,
         job_bytes_max: capacity.job_bytes,
-        left_out: context.excluded.load(Ordering::Relaxed),
+        left_out: context.faults.excluded.load(Ordering::Relaxed),
         short_of_disk: context.low_disk_voters.lock().values().cloned().collect(),
         changes: context.waiting_learners.lock().clone(),
         disk: context

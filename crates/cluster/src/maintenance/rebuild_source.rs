@@ -9,7 +9,11 @@ use trellis_consensus::{Membership, time};
 use trellis_rpc::{BootId, ClusterId, Identity, Network, Peers, SharedIdentity, pb};
 use trellis_types::NodeId;
 
-use crate::{ClusterContext, convert::decode_cluster_id, peer_client};
+use crate::{
+    ClusterContext,
+    convert::decode_cluster_id,
+    peer_client::{self, classify_failed_hello},
+};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -47,22 +51,17 @@ pub async fn verify_rebuild_source(
         node: NodeId::default(),
     };
     let identity = SharedIdentity::with_boot_id(anonymous, BootId::UNKNOWN);
-    let peers = Peers::with_network(identity, Arc::clone(&network));
+    let peers = Peers::with_network(identity, network);
     let mut scrubs = Vec::new();
     for address in &addresses {
-        scrubs.push(scrub_at(&peers, network.as_ref(), address, waited));
+        scrubs.push(scrub_at(&peers, address, waited));
     }
     // Wait for all, so that a damaged leader notices and hands over before it is asked for data.
     join_all(scrubs).await
 }
 
 /// Returns the result for the voter at `address` alone.
-async fn scrub_at(
-    peers: &Peers,
-    network: &dyn Network,
-    address: &str,
-    waited: Duration,
-) -> Result<RebuildSource, String> {
+async fn scrub_at(peers: &Peers, address: &str, waited: Duration) -> Result<RebuildSource, String> {
     let started_at = time::now();
     loop {
         let request = pb::HelloRequest {
@@ -70,11 +69,16 @@ async fn scrub_at(
             ..pb::HelloRequest::default()
         };
         let hello = peer_client::hello(peers, NodeId::default(), address, HELLO_TIMEOUT, request);
-        let Ok(reply) = hello.await else {
-            return Err(match network.probe(address).await {
-                Ok(()) => format!("{address} accepts connections but does not answer"),
-                Err(error) => format!("{address} is stopped or unreachable: {error}"),
-            });
+        let reply = match hello.await {
+            Ok(reply) => reply,
+            Err(error) => {
+                let failure = classify_failed_hello(peers, address, error).await;
+                return Err(if failure.reachability.may_be_running() {
+                    format!("{address} {}", failure.reason)
+                } else {
+                    format!("{address} is stopped or unreachable: {}", failure.reason)
+                });
+            }
         };
         if reply.scrub.as_ref().is_none_or(|scrub| !scrub.is_pending) {
             let ancestors = reply.ancestors.iter().chain(&reply.replaced_cluster);
@@ -101,12 +105,15 @@ pub(crate) fn answer(context: &ClusterContext, age_max_ms: Option<u64>) -> Optio
             problem: Some("it is not a voter".to_owned()),
         });
     }
-    match context.quarantine_reason.get() {
+    match context.faults.quarantine_reason.get() {
         Some(reason) => Some(pb::ScrubResult {
             is_pending: false,
             problem: Some(format!("it is quarantined: {reason}")),
         }),
-        None => context.disk.request_scrub(age_max),
+        None => {
+            let record = context.disk.scrub_record();
+            Some(context.scrub_schedule.lock().request(record, age_max))
+        }
     }
 }
 

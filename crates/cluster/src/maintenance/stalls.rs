@@ -1,20 +1,15 @@
-//! Checks periodically for a stalled log writer or `apply`, and transfers leadership if it finds
-//! one. See design 10.7.
+//! Checks periodically for a stalled log writer or `apply`, and records it as a fault. See design
+//! 10.7.
 
-use std::{pin::pin, sync::atomic::Ordering, time::Duration};
+use std::{sync::atomic::Ordering, time::Duration};
 
-use futures::{
-    FutureExt,
-    future::{Fuse, FusedFuture},
-};
-use tracing::{error, warn};
+use tracing::error;
 use trellis_consensus::{Consensus, time};
 
 use crate::{
     ClusterContext,
     health::stall::{ProgressSample, STALL_TIMEOUT, StallDetector},
     lifecycle::Stage,
-    membership::{admin, view::transfer_view},
 };
 
 /// A node counts as stalled for this long afterward, because a disk that takes seconds for every
@@ -29,29 +24,25 @@ pub(super) async fn watch_stalls(
     let mut detector = StallDetector::default();
     let mut last_stall = None;
     let mut ticks = time::ticker(check_interval);
-    // A failing transfer takes seconds. The checks continue meanwhile, because a late one would
-    // look like a pause of the process.
-    let mut transfer = pin!(Fuse::terminated());
     loop {
-        tokio::select! {
-            biased;
-            () = &mut transfer => continue,
-            _ = ticks.tick() => {}
-        }
-        *context.last_heartbeat.lock() = time::now();
+        ticks.tick().await;
+        *context.stall_checked_at.lock() = time::now();
         if *context.stage.borrow() != Stage::Running {
             continue;
         }
         let activity = check_stall(&mut detector, context, consensus);
         last_stall = activity.map(|_| time::now()).or(last_stall);
         let is_stalled = last_stall.is_some_and(|at| time::since(at) <= STALL_MEMORY);
-        context.stalled.store(is_stalled, Ordering::Relaxed);
-        // If nothing commits either, the other disks are no better, and an election needs them.
-        if let Some(activity) = activity
-            && *context.commit_wait.lock() < STALL_TIMEOUT / 2
-            && transfer.is_terminated()
-        {
-            transfer.set(step_down_after_stall(activity, context, consensus).fuse());
+        let is_alone = activity.is_some() && *context.commit_wait.lock() < STALL_TIMEOUT / 2;
+        let faults = &context.faults;
+        faults.has_stalled.store(is_stalled, Ordering::Relaxed);
+        let was_alone = faults.is_stalled_alone.swap(is_alone, Ordering::Relaxed);
+        if is_alone && !was_alone && context.role().leader_term().is_some() {
+            error!(
+                what = activity,
+                "the leader has stalled; it hands over as soon as another voter is fit"
+            );
+            context.handover.wakeup.notify_one();
         }
     }
 }
@@ -83,27 +74,4 @@ fn check_stall(
         oldest_write_age,
     };
     detector.check(time::since(context.started_at), progress)
-}
-
-/// Transfers leadership, if this node is the leader and another voter can take over.
-async fn step_down_after_stall(
-    activity: &'static str,
-    context: &ClusterContext,
-    consensus: &Consensus,
-) {
-    if consensus.role().borrow().leader_term().is_none() {
-        return;
-    }
-    match transfer_view(context, consensus).await.fit_transferee() {
-        Some(to) => {
-            error!(what = activity, %to, "the leader has stalled; transferring leadership");
-            if let Err(error) = admin::transfer_to(context, consensus, to).await {
-                warn!(refused = %error, "cannot transfer leadership");
-            }
-        }
-        None => warn!(
-            what = activity,
-            "the leader has stalled, and no other voter can take over"
-        ),
-    }
 }

@@ -1,10 +1,8 @@
 //! The periodic maintenance that every node runs.
 //!
-//! There are two independent loops. One checks for a stalled log writer or `apply`, and transfers
-//! leadership if it finds one. The other maintains storage:
+//! There are three independent loops. One checks for a stalled log writer or `apply`, and one runs
+//! scrubs. The third maintains storage:
 //!
-//! - It transfers leadership if this node is quarantined or should be excluded for lack of disk
-//!   space.
 //! - It decides whether this node is excluded, and how many bytes of entries it accepts until the
 //!   next check.
 //! - On the leader, it updates the replicated "puts refused" flag, the capacity limits and the
@@ -31,26 +29,28 @@ use super::{
     disk::{DiskMonitor, DiskSpace, JOB_OVERHEAD_BYTES, RECLAIM_GRACE, grace_budget, write_budget},
     history_limit::HistoryLimiter,
     refusal_log::RefusalLog,
+    scrubs::scrub_when_due,
     snapshot_policy::{SnapshotPolicy, StorageView},
     stalls::watch_stalls,
 };
 use crate::{
     ClusterContext,
-    health::member_table::MemberReport,
+    health::{contact::Contacts, member_table::MemberReport},
     lifecycle::Stage,
-    membership::{admin, view::transfer_view},
+    membership::admin,
     timeouts::{DISK_REPORT_AGE_MAX, LIVE_REPORT_AGE_MAX},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Runs both maintenance loops. Never returns.
+/// Runs the maintenance loops. Never returns.
 ///
 /// The stall check has its own loop, because storage maintenance writes and proposes. A hung disk
 /// would block it exactly when the check is needed.
 pub(crate) async fn run_maintenance(context: Arc<ClusterContext>, consensus: Consensus) {
     tokio::join!(
         watch_stalls(&context, &consensus, CHECK_INTERVAL),
+        scrub_when_due(&context),
         maintain_storage(Arc::clone(&context), consensus.clone())
     );
 }
@@ -75,7 +75,6 @@ async fn maintain_storage(context: Arc<ClusterContext>, consensus: Consensus) {
         if *maintenance.context.stage.borrow() != Stage::Running {
             continue;
         }
-        maintenance.step_down_if_unfit().await;
         maintenance.check_disks().await;
         maintenance.update_capacity_limits().await;
         refusal_log.update(&maintenance.consensus);
@@ -153,30 +152,6 @@ impl Maintenance {
         }
     }
 
-    /// Transfers leadership if this node is quarantined or should be excluded, and another voter
-    /// can take over. Until then it keeps ordering the log, which does not depend on its state.
-    async fn step_down_if_unfit(&mut self) {
-        let Self {
-            context, consensus, ..
-        } = self;
-        let is_quarantined = context.quarantine_reason.get().is_some();
-        let is_unfit = is_quarantined || self.disk_monitor.should_exclude(context.id());
-        if !is_unfit || consensus.role().borrow().leader_term().is_none() {
-            return;
-        }
-        let cluster_view = transfer_view(context, consensus).await;
-        // A draining voter of an earlier release would hand leadership straight back, unless this
-        // node is quarantined.
-        if !is_quarantined && cluster_view.has_only_draining_candidates() {
-            return;
-        }
-        if let Some(to) = cluster_view.transferee(None)
-            && let Err(error) = admin::transfer_to(context, consensus, to).await
-        {
-            warn!(refused = %error, "this node is quarantined or low on disk space, but cannot transfer leadership");
-        }
-    }
-
     /// Updates whether this node is excluded for lack of disk space, and the write budgets of this
     /// node and of the cluster. The leader also updates the "puts refused" flag.
     async fn check_disks(&mut self) {
@@ -217,6 +192,11 @@ impl Maintenance {
             }
             *context.low_disk_voters.lock() = low_voters;
         }
+        let is_low = disk_monitor.should_exclude(local_id);
+        context
+            .faults
+            .is_low_on_disk
+            .store(is_low, Ordering::Relaxed);
         self.low_disk_periods
             .retain(|id, _| disk_monitor.should_exclude(*id));
         for id in disk_monitor
@@ -251,7 +231,7 @@ impl Maintenance {
         let grace = self.low_disk_periods.get(&local_id).map(|period| {
             // A truncation or freed space raises the budget, but must not reopen a grace period
             // that has ended.
-            if context.excluded.load(Ordering::Relaxed) {
+            if context.faults.excluded.load(Ordering::Relaxed) {
                 return 0;
             }
             let accepted = context
@@ -454,10 +434,11 @@ impl Maintenance {
         let snapshot = metrics.snapshot.map(|position| position.index);
         // openraft sends a snapshot to any member that lacks a purged entry.
         let purged = metrics.purged.unwrap_or_default();
+        let contacts = Contacts::now(context);
         let needs_snapshot = metrics.peers.iter().any(|peer| {
-            context
-                .member_table
-                .has_report_within(peer.node, LIVE_REPORT_AGE_MAX)
+            contacts
+                .with(peer.node)
+                .has_reported_within(LIVE_REPORT_AGE_MAX)
                 && matched_of(&peer.node) < purged
         });
         let any_excluded =

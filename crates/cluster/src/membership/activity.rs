@@ -3,26 +3,33 @@
 //! A new member sends no reports until it has the state, so it is not live. If it were shown as
 //! unreachable, an operator might restart it, and the transfer would begin again.
 
-use trellis_consensus::{HeartbeatReply, Member, Membership, SnapshotProgress, time};
-use trellis_types::NodeId;
+use trellis_consensus::{Member, Membership, SnapshotProgress};
 
-use super::probe::is_live;
-use crate::{ClusterContext, timeouts::STATUS_REPORT_AGE_MAX};
+use crate::{ClusterContext, health::contact::Contact};
 
 /// Returns a phrase that follows the member's name, or `None` if there is nothing to explain.
 pub(crate) fn describe(
     context: &ClusterContext,
     membership: &Membership,
     member: &Member,
+    contact: &Contact,
 ) -> Option<String> {
-    if let Some(progress) = copy_progress(context, member.id) {
-        return Some(progress);
+    // Only the member itself and the leader know of a snapshot that it is receiving.
+    let progress = if member.id == context.id() {
+        own_copy_progress(context)
+    } else {
+        let snapshot = contact.heartbeat().and_then(|reply| reply.snapshot);
+        snapshot.and_then(format_progress)
+    };
+    if progress.is_some() {
+        return progress;
     }
-    if is_live(context, member.id) {
+    if contact.serves() {
         return None;
     }
     if !membership.is_voter(member.id) {
-        return responds(context, member.id)
+        return contact
+            .runs()
             .then(|| "is joining; `trellis status` on it shows its progress".to_owned());
     }
     let mut members = membership.members.values();
@@ -30,29 +37,9 @@ pub(crate) fn describe(
     Some(format!("is being replaced by node {}", new.id))
 }
 
-/// Describes the snapshot that `node` is receiving. Only that node and the leader know it.
-pub(crate) fn copy_progress(context: &ClusterContext, node: NodeId) -> Option<String> {
-    let progress = if node == context.id() {
-        context.consensus.get()?.snapshot_progress()
-    } else {
-        recent_heartbeat(context, node)?.snapshot?
-    };
-    format_progress(progress)
-}
-
-/// Whether `node` has answered a recent heartbeat, or the latest probe of absent members.
-pub(super) fn responds(context: &ClusterContext, node: NodeId) -> bool {
-    recent_heartbeat(context, node).is_some()
-        || context
-            .member_probes
-            .lock()
-            .get(&node)
-            .is_some_and(|probe| probe.responds)
-}
-
-fn recent_heartbeat(context: &ClusterContext, node: NodeId) -> Option<HeartbeatReply> {
-    let reply = context.consensus.get()?.last_heartbeat(node)?;
-    (time::since(reply.sent_at) <= reply.round_trip + STATUS_REPORT_AGE_MAX).then_some(reply)
+/// Describes the snapshot that this node is receiving.
+pub(crate) fn own_copy_progress(context: &ClusterContext) -> Option<String> {
+    format_progress(context.consensus.get()?.snapshot_progress())
 }
 
 fn format_progress(progress: SnapshotProgress) -> Option<String> {

@@ -13,20 +13,18 @@ use tracing::{info, warn};
 use trellis_consensus::{Consensus, Member, time};
 use trellis_queue::LeaderCommand;
 use trellis_rpc::pb::{self, peer_client::PeerClient};
-use trellis_types::NodeId;
+use trellis_types::{NodeId, manual_link};
 
 use super::{
-    plan::{ClusterView, MembershipError},
-    probe::{greet, no_leader_reason},
+    plan::MembershipError,
     view::{cluster_view, transfer_view},
 };
 use crate::{
     AdminError, ClusterContext,
-    assessment::current,
+    assessment::{current, verdict::check_removal_leaves_majority},
     convert,
-    peer_client::{
-        self, CallError, ForwardError, NO_RESPONSE, describe_rpc_error, forward_to_leader,
-    },
+    health::{contact::Contacts, greetings::greet},
+    peer_client::{self, CallError, ForwardError, describe_rpc_error, forward_to_leader},
     timeouts::{CHANGE_TIMEOUT, DRAIN_WAIT, TRANSFER_RETRY_DELAY, TRANSFER_TIMEOUT},
 };
 
@@ -66,6 +64,38 @@ pub fn change_reply(result: AdminResult) -> pb::ChangeReply {
 /// Returns the reply to a request that needs a leader while there is none.
 pub fn no_leader_reply(context: &ClusterContext) -> pb::ChangeReply {
     change_reply(Err(AdminError::retryable(no_leader_reason(context))))
+}
+
+/// Explains why this node knows no leader and what to do, for an operator whose request needs one.
+fn no_leader_reason(context: &ClusterContext) -> String {
+    let name = context.name();
+    if !context.has_log() {
+        return format!(
+            "{name} is not part of a cluster yet; `trellis status` on that node shows what it is waiting for"
+        );
+    }
+    let membership = context.membership();
+    let contacts = Contacts::now(context);
+    let mut reachable = membership.all_voters();
+    let mut down = Vec::new();
+    for Member { id, name, address } in membership.members.values() {
+        let contact = contacts.with(*id);
+        if !contact.runs()
+            && let Some(reason) = contact.why_absent()
+        {
+            reachable.remove(id);
+            down.push(format!("{name} at {address} ({reason})"));
+        }
+    }
+    if membership.is_majority(&reachable) {
+        return format!("{name} currently has no leader; try again in a few seconds");
+    }
+    format!(
+        "no majority of voters is reachable, so there is no leader and membership cannot change: start {}; if \
+         their disks are permanently lost, empty nodes cannot replace them: see {}",
+        down.join(" and "),
+        manual_link("docs/operations/backup.md#recover")
+    )
 }
 
 /// Executes the change if this node is the leader, and otherwise forwards it to the leader.
@@ -258,26 +288,10 @@ async fn check_removal(
         ));
     }
     if !force && view.membership.is_voter(member.id) {
-        check_copy_remains(context, &member)?;
+        check_removal_leaves_majority(&current::get(context), &member)
+            .map_err(AdminError::retryable)?;
     }
     Ok(member)
-}
-
-/// Refuses unless a voter other than `member` counts in the assessment.
-fn check_copy_remains(context: &ClusterContext, member: &Member) -> Result<(), AdminError> {
-    let removed = member.id.to_string();
-    let voters = current::get(context).voters;
-    if voters
-        .iter()
-        .any(|voter| voter.counts && voter.node != removed)
-    {
-        return Ok(());
-    }
-    Err(AdminError::retryable(format!(
-        "{} may have the only intact copy of the data, because no other voter is known to be healthy; correct \
-         what `trellis status` reports about the others, or pass `--force`",
-        member.name
-    )))
 }
 
 /// Asks a member to drain, and returns whether it can be removed now.
@@ -300,8 +314,7 @@ async fn drain(
         // An older release cannot drain on request, so it is treated like an unreachable member.
         Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => return Ok(true),
         Err(_) if !needs_drain() => return Ok(true),
-        Err(CallError::Failed(status)) => describe_rpc_error(&status),
-        Err(CallError::TimedOut) => NO_RESPONSE.to_owned(),
+        Err(error) => error,
     };
     Err(AdminError::retryable(format!(
         "cannot drain {}: {cause}; stop it first, or pass `--force`",
@@ -315,7 +328,10 @@ async fn transfer_leadership(context: &Arc<ClusterContext>, name_or_id: &str) ->
     let consensus = require_consensus(context)?;
     if name_or_id.is_empty() {
         let view = transfer_view(context, consensus).await;
-        return transfer_to_best(context, consensus, &view).await;
+        return match view.transferee(None) {
+            Some(to) => transfer_to(context, consensus, to).await,
+            None => Err(AdminError::retryable("no other voter is reachable")),
+        };
     }
     let view = cluster_view(context, consensus);
     let Member { id, name, .. } = view.find_member(name_or_id)?;
@@ -330,21 +346,9 @@ async fn transfer_leadership(context: &Arc<ClusterContext>, name_or_id: &str) ->
     }
 }
 
-/// Transfers leadership to the best candidate in `view`, even if that one is unfit.
-pub(crate) async fn transfer_to_best(
-    context: &ClusterContext,
-    consensus: &Consensus,
-    view: &ClusterView,
-) -> AdminResult {
-    match view.transferee(None) {
-        Some(to) => transfer_to(context, consensus, to).await,
-        None => Err(AdminError::retryable("no other voter is reachable")),
-    }
-}
-
 /// Whether a leadership transfer failed so recently that [`transfer_to`] refuses to start another.
 pub(crate) fn has_transfer_just_failed(context: &ClusterContext) -> bool {
-    let failed_at = *context.transfer_failed_at.lock();
+    let failed_at = *context.handover.failed_at.lock();
     failed_at.is_some_and(|at| time::since(at) < TRANSFER_RETRY_DELAY)
 }
 
@@ -380,7 +384,7 @@ pub(crate) async fn transfer_to(
     };
     let result = timeout(TRANSFER_TIMEOUT, transfer).await;
     if !matches!(result, Ok(Ok(()))) {
-        *context.transfer_failed_at.lock() = Some(time::now());
+        *context.handover.failed_at.lock() = Some(time::now());
     }
     match result {
         Ok(Ok(())) => {

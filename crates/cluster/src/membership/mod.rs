@@ -1,11 +1,9 @@
 //! Changes to the membership of a running cluster. `plan` decides from the leader's `view`,
 //! `reconcile` carries out its steps, and `admin` executes the requests of operators and joining
-//! nodes. `probe` finds out why a member is unreachable, and `activity` describes one that is
-//! joining or being replaced. See design 12.4.
+//! nodes. `activity` describes a member that is joining or being replaced. See design 12.4.
 
 pub(crate) mod activity;
 pub(crate) mod admin;
 pub(crate) mod plan;
-pub(crate) mod probe;
 pub(crate) mod reconcile;
 pub(crate) mod view;

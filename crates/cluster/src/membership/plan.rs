@@ -36,11 +36,11 @@ const PROMOTION_DELAY_MAX: Duration = STALL_TIMEOUT;
 /// The leader's view of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberView {
-    /// Whether the member answers the leader's pings or, for a learner, sends reports. Always true
-    /// for the leader itself.
+    /// Whether the member serves clients or, for a learner, sends reports. Always true for the
+    /// leader itself. This field and the next two come from `health::contact`.
     pub live: bool,
-    /// Whether the member answers heartbeats or probes, as a learner does before it is live.
-    pub responds: bool,
+    /// Whether the member's process responds, as a learner's does before it is live.
+    pub runs: bool,
     /// Whether the member has recently acknowledged a Raft message.
     pub acknowledges: bool,
     /// Whether the state machine has an open incarnation for the member, which may then still be
@@ -59,8 +59,23 @@ pub(crate) struct MemberView {
     /// Whether the member is slow, or has reported that it should not lead.
     pub unfit: bool,
     /// Whether the member is draining, and the cluster does not need it. Only a view for a
-    /// leadership transfer has this.
+    /// leadership transfer has this field and the next.
     pub draining: bool,
+    /// Whether the member counts in the assessment.
+    pub counts: bool,
+}
+
+/// What a leader demands of its successor, from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Successor {
+    /// Any voter that acknowledges Raft messages and is not quarantined.
+    Any,
+    /// The same, unless all of those are draining and would pass leadership on.
+    NotDraining,
+    /// A voter that is fit to lead and has caught up.
+    Fit,
+    /// Such a voter, if it also counts in the assessment.
+    Counting,
 }
 
 impl MemberView {
@@ -338,13 +353,20 @@ impl ClusterView {
         !candidates.is_empty() && candidates.iter().all(|id| self.member_view(*id).draining)
     }
 
-    /// Chooses the target of a leadership transfer: the candidate with the least lag, or
-    /// `requested` if given. An unfit voter is chosen only after the fit voters, and a voter that
-    /// is seconds behind is chosen last.
+    /// Chooses the target of a transfer that an operator has asked for: `requested` if given.
     pub(crate) fn transferee(&self, requested: Option<NodeId>) -> Option<NodeId> {
+        self.best_candidate(|id, _| requested.is_none_or(|requested| requested == id))
+    }
+
+    /// Returns the acceptable candidate with the least lag. An unfit voter is chosen only after the
+    /// fit voters, and a voter that is seconds behind is chosen last.
+    fn best_candidate(
+        &self,
+        is_acceptable: impl Fn(NodeId, &MemberView) -> bool,
+    ) -> Option<NodeId> {
         self.transfer_candidates()
             .into_iter()
-            .filter(|id| requested.is_none_or(|requested| requested == *id))
+            .filter(|id| is_acceptable(*id, &self.member_view(*id)))
             .min_by_key(|id| {
                 let member = self.member_view(*id);
                 (
@@ -355,12 +377,14 @@ impl ClusterView {
             })
     }
 
-    /// Like [`Self::transferee`], for a transfer that is pointless unless the target is fit and
-    /// has caught up.
-    pub(crate) fn fit_transferee(&self) -> Option<NodeId> {
-        self.transferee(None).filter(|id| {
-            let member = self.member_view(*id);
-            !member.unfit && member.has_caught_up()
+    /// Chooses the target of a hand-over, or returns `None` if no voter meets the `demand`.
+    pub(crate) fn successor(&self, demand: Successor) -> Option<NodeId> {
+        let is_fit = |member: &MemberView| !member.unfit && member.has_caught_up();
+        self.best_candidate(|_, member| match demand {
+            Successor::Any => true,
+            Successor::NotDraining => !self.has_only_draining_candidates(),
+            Successor::Fit => is_fit(member),
+            Successor::Counting => is_fit(member) && member.counts,
         })
     }
 
@@ -421,7 +445,7 @@ impl ClusterView {
         let Member { id, name, .. } = learner;
         let member_view = self.member_view(*id);
         // Each new message is logged, so this one leaves the progress to the member's status.
-        if !member_view.live && member_view.responds {
+        if !member_view.live && member_view.runs {
             return Err(format!(
                 "{name} ({id}) is waiting for its copy of the state"
             ));

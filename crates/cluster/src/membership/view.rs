@@ -8,14 +8,13 @@ use trellis_consensus::{Consensus, time};
 use trellis_queue::FEATURE_LEVEL;
 use trellis_types::NodeId;
 
-use super::{
-    activity,
-    plan::{ClusterView, MemberView},
-};
+use super::plan::{ClusterView, MemberView};
 use crate::{
     ClusterContext,
+    assessment::current,
     election::{campaign::Fitness, poll::poll_fitness},
-    timeouts::{LIVE_REPORT_AGE_MAX, QUORUM_ACK_AGE_MAX},
+    health::contact::Contacts,
+    timeouts::LIVE_REPORT_AGE_MAX,
 };
 
 /// Builds the view from which the leader chooses its successor, and asks the candidates for their
@@ -31,14 +30,15 @@ pub(crate) async fn transfer_view(context: &ClusterContext, consensus: &Consensu
         }
     }
     let answers = join_all(polls).await;
-    let low_disk = context.low_disk_voters.lock().clone();
-    let has_majority_space = low_disk.len() <= view.membership.minority();
+    let low_disk = context.low_disk_minority();
+    let assessment = current::get(context);
     for (id, fitness) in answers {
         // Until it is excluded, such a voter considers itself fit, but would not keep leadership.
-        let awaits_exclusion = has_majority_space && low_disk.contains_key(&id);
+        let awaits_exclusion = low_disk.contains(&id);
         let member_view = view.member_views.entry(id).or_default();
         member_view.unfit |= awaits_exclusion || fitness != Some(Fitness::Fit);
         member_view.draining = fitness == Some(Fitness::Draining);
+        member_view.counts = assessment.voter(id).is_some_and(|voter| voter.counts);
     }
     view
 }
@@ -71,27 +71,27 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
             context.upgrade.auto_finish_level(),
         ])
         .max();
-    let data_plane = context.data_plane.get();
+    let contacts = Contacts::now(context);
     let view_of = |id: NodeId| {
         if id == context.id() {
             return MemberView {
                 live: true,
-                responds: true,
+                runs: true,
                 acknowledges: true,
                 has_open_incarnation: open.contains(&id),
                 lag: Some(0),
                 sync_delay: Some(Duration::ZERO),
                 level: Some(FEATURE_LEVEL),
                 address: Some(context.address.clone()),
-                quarantined: context.quarantine_reason.get().is_some(),
+                quarantined: context.faults.quarantine_reason.get().is_some(),
                 unfit: false,
                 draining: false,
+                counts: false,
             };
         }
         let row = context.member_table.get(id);
-        let has_fresh_report = row
-            .as_ref()
-            .is_some_and(|(_, age)| *age <= LIVE_REPORT_AGE_MAX);
+        let contact = contacts.with(id);
+        let has_fresh_report = contact.has_reported_within(LIVE_REPORT_AGE_MAX);
         // A member that is down may return with an older version. A new cluster has no level to
         // return to, and must get one even so.
         let is_level_current = has_fresh_report || level == 0;
@@ -101,19 +101,18 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
             // A learner may have no incarnation yet. It also must not vote before it has reported
             // its disk space, or the leader would refuse puts until it has.
             live: if membership.is_voter(id) {
-                data_plane.is_some_and(|data_plane| data_plane.is_live(id))
+                contact.serves()
             } else {
                 has_fresh_report
             },
-            responds: activity::responds(context, id),
-            acknowledges: progress
-                .and_then(|peer| peer.ack_age)
-                .is_some_and(|age| age <= QUORUM_ACK_AGE_MAX),
+            runs: contact.runs(),
+            acknowledges: contact.acknowledges(),
             has_open_incarnation: open.contains(&id),
             quarantined: row.as_ref().is_some_and(|(report, _)| report.quarantined),
             unfit: context.slow_reason(id).is_some()
                 || row.as_ref().is_some_and(|(report, _)| report.cannot_lead),
             draining: false,
+            counts: false,
             lag: matched.map(|index| last_index.saturating_sub(index)),
             sync_delay: matched
                 .and_then(|index| context.log_history.lock().commit_age(index, time::now())),

@@ -8,7 +8,7 @@ use std::{
 use trellis_consensus::HeartbeatReply;
 use trellis_rpc::pb::slow_node::Symptom;
 
-use super::verdicts::Evidence;
+use super::verdicts::Lateness;
 use crate::health::stall::STALL_TIMEOUT;
 
 /// The longest delay that can be measured. It bounds the history.
@@ -77,7 +77,7 @@ impl LogHistory {
 
     /// Returns how far a follower's entries trailed this leader's when it answered a heartbeat.
     /// Neither the distance between them nor a slow commit adds to this.
-    pub(crate) fn lag(&self, reply: &HeartbeatReply) -> Evidence {
+    pub(crate) fn lag(&self, reply: &HeartbeatReply) -> Lateness {
         let receiving = self.appended_for(reply.received, reply.sent_at);
         let applying = self.committed_for(reply.applied, reply.sent_at);
         let symptom = if receiving * 2 >= applying {
@@ -86,14 +86,14 @@ impl LogHistory {
             Symptom::Applying
         };
         let delay = receiving.max(applying);
-        Evidence { delay, symptom }
+        Lateness { delay, symptom }
     }
 
     /// Returns how long ago a majority synced the entries after `matched`, if that amounts to a
     /// stall. A shorter delay is harmless, because a follower applies entries before it syncs them.
-    pub(crate) fn sync_stall(&self, matched: u64, now: Instant) -> Option<Evidence> {
+    pub(crate) fn sync_stall(&self, matched: u64, now: Instant) -> Option<Lateness> {
         let (delay, symptom) = (self.committed_for(matched, now), Symptom::Syncing);
-        (delay > STALL_TIMEOUT).then_some(Evidence { delay, symptom })
+        (delay > STALL_TIMEOUT).then_some(Lateness { delay, symptom })
     }
 }
 

@@ -17,7 +17,7 @@ use trellis_types::NodeId;
 use super::{
     debt::Debt,
     observation::{Observation, Observations},
-    verdicts::{Evidence, Verdict, Verdicts},
+    verdicts::{Lateness, Verdict, Verdicts},
 };
 
 /// The default of the delay above which a nearby follower of a lightly loaded leader is late. A CPU
@@ -59,13 +59,13 @@ struct Account {
     own_debt: Debt,
     is_slow: bool,
     /// The length and symptom of the delay when the follower was last late.
-    evidence: Evidence,
+    evidence: Lateness,
     recovered_at: Option<Instant>,
     relapses: u32,
 }
 
 impl Account {
-    fn new(own_debt: Duration, verdict: Option<Evidence>, now: Instant) -> Self {
+    fn new(own_debt: Duration, verdict: Option<Lateness>, now: Instant) -> Self {
         Self {
             total_debt: Debt::new(own_debt.min(SUSPECT_DEBT), now),
             own_debt: Debt::new(own_debt, now),
@@ -260,7 +260,7 @@ impl Judge {
 /// Whether a saturated link of the leader can explain the follower's delay. TCP shares such a link
 /// unevenly for seconds at a time, but small heartbeats still pass.
 fn may_have_small_share(follower: &Observation) -> bool {
-    let is_moderate = |late: Evidence| {
+    let is_moderate = |late: Lateness| {
         ![Symptom::Responding, Symptom::Syncing].contains(&late.symptom)
             && late.delay < SMALL_SHARE_DELAY_MAX
     };

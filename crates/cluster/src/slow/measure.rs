@@ -13,9 +13,11 @@ use trellis_types::NodeId;
 use super::{
     catch_up::{CatchUp, Sample, bytes_between, lacks_purged_entry},
     observation::{Observation, Observations},
-    verdicts::Evidence,
+    verdicts::Lateness,
 };
-use crate::{ClusterContext, DataPlaneControl, timeouts::LIVE_REPORT_AGE_MAX};
+use crate::{
+    ClusterContext, DataPlaneControl, health::contact::Contacts, timeouts::LIVE_REPORT_AGE_MAX,
+};
 
 /// A follower's *distance* (base network latency) is its shortest heartbeat round trip in this many
 /// recent checks, capped at [`DISTANCE_MAX`].
@@ -115,17 +117,16 @@ impl<'a> Measurements<'a> {
         self.progress
             .retain(|_, progress| now <= progress.sampled_at() + PROGRESS_KEPT_FOR);
         let metrics = self.consensus.metrics();
+        let contacts = Contacts::now(self.context);
         let mut observations = Observations::new();
         for peer in &metrics.peers {
-            let report = self.context.member_table.get(peer.node);
-            let contact_ages = [report.as_ref().map(|(_, age)| *age), peer.ack_age];
-            if !contact_ages
-                .into_iter()
-                .flatten()
-                .any(|age| age <= LIVE_REPORT_AGE_MAX)
+            if !contacts
+                .with(peer.node)
+                .was_heard_within(LIVE_REPORT_AGE_MAX)
             {
                 continue;
             }
+            let report = self.context.member_table.get(peer.node);
             self.record_progress(peer, &metrics, now);
             let is_serving = report.is_some_and(|(report, _)| report.is_serving);
             // A node of a release before 0.4.0 reports neither `is_serving` nor its progress in
@@ -203,7 +204,7 @@ impl<'a> Measurements<'a> {
     ) -> Observation {
         let context = self.context;
         // No follower counts as late if detection is off, or if the leader's own disk has stalled.
-        if context.slow_node_delay.is_zero() || context.stalled.load(Ordering::Relaxed) {
+        if context.slow_node_delay.is_zero() || context.faults.has_stalled.load(Ordering::Relaxed) {
             return Observation {
                 is_serving,
                 ..Observation::default()
@@ -235,7 +236,7 @@ impl<'a> Measurements<'a> {
             .min(forwarding.unwrap_or_default());
 
         let history = context.log_history.lock();
-        let evidence = |delay, symptom| Evidence { delay, symptom };
+        let evidence = |delay, symptom| Lateness { delay, symptom };
         let delays = [
             Some(evidence(responding, Symptom::Responding)),
             reply.map(|reply| history.lag(&reply)),
@@ -290,7 +291,7 @@ pub(super) fn log_bytes_up_to(context: &ClusterContext, index: u64) -> u64 {
 /// Returns the first of the `delays`, unless a later one is more than twice as long. Causes come
 /// before their effects in `delays`: a late heartbeat explains the other delays, and a late entry
 /// explains a late sync.
-fn main_delay(delays: impl Iterator<Item = Evidence>) -> Option<Evidence> {
+fn main_delay(delays: impl Iterator<Item = Lateness>) -> Option<Lateness> {
     delays.reduce(|first, next| {
         if next.delay > first.delay * 2 {
             next

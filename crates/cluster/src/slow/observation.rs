@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use trellis_types::NodeId;
 
-use super::verdicts::Evidence;
+use super::verdicts::Lateness;
 
 /// The observations of the reachable voters, except the leader.
 pub(crate) type Observations = BTreeMap<NodeId, Observation>;
@@ -12,7 +12,7 @@ pub(crate) type Observations = BTreeMap<NodeId, Observation>;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Observation {
     /// The delay that makes the follower late, and its symptom. `None` if the follower is on time.
-    pub(crate) late: Option<Evidence>,
+    pub(crate) late: Option<Lateness>,
     /// Whether entries have recently queued on their way to the follower.
     pub(crate) is_congested: bool,
     /// Whether the follower's client listeners are open.
@@ -48,7 +48,7 @@ pub(crate) fn from_patterns(
             Symptom::Responding
         };
         let observation = Observation {
-            late: b"LRBc".contains(&state).then_some(Evidence {
+            late: b"LRBc".contains(&state).then_some(Lateness {
                 delay: Duration::from_secs(1),
                 symptom,
             }),

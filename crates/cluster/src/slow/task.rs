@@ -22,7 +22,7 @@ use super::{
     judge::Judge,
     measure::{Measurements, log_bytes_up_to},
     observation::Observations,
-    verdicts::{Evidence, Expiry, Verdicts},
+    verdicts::{Expiry, Lateness, Verdicts},
 };
 use crate::{
     ClusterContext, DataPlaneControl,
@@ -235,7 +235,7 @@ fn log_transition(context: &ClusterContext, from: State, to: State, observations
 /// If the commands of one are late, the others must show whether its link or the leader's is the
 /// cause. Once it is slow and its clients have left, it must show that its link has recovered.
 fn nodes_to_test(observations: &Observations, verdicts: &Verdicts) -> Vec<NodeId> {
-    let is_forwarding = |late: &Evidence| late.symptom == Symptom::Forwarding;
+    let is_forwarding = |late: &Lateness| late.symptom == Symptom::Forwarding;
     let is_unexplained = observations.iter().any(|(node, seen)| {
         seen.late.as_ref().is_some_and(is_forwarding) && !verdicts.slow.contains_key(node)
     });

@@ -26,7 +26,7 @@ pub(crate) struct Verdicts {
 /// The verdict on one slow node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
-    pub(crate) evidence: Evidence,
+    pub(crate) evidence: Lateness,
     /// The node's remaining [debt](super::debt::Debt), or accumulated lateness. The node stops
     /// counting as slow when this reaches zero. `None` if the leader runs release 0.4.0, which does
     /// not report it.
@@ -35,7 +35,7 @@ pub(crate) struct Verdict {
 
 /// The longest of the delays that the leader measures for a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Evidence {
+pub(crate) struct Lateness {
     pub(crate) delay: Duration,
     pub(crate) symptom: Symptom,
 }
@@ -87,7 +87,7 @@ impl Expiry {
     }
 }
 
-impl fmt::Display for Evidence {
+impl fmt::Display for Lateness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = self.delay.as_millis();
         match self.symptom {
@@ -124,7 +124,7 @@ impl From<pb::LifelineReply> for Verdicts {
         let slow = reply.slow.iter().map(|slow| {
             let (delay, symptom) = (Duration::from_millis(slow.delay_ms), slow.symptom());
             let verdict = Verdict {
-                evidence: Evidence { delay, symptom },
+                evidence: Lateness { delay, symptom },
                 debt: slow.debt_ms.map(Duration::from_millis),
             };
             (NodeId(slow.node), verdict)

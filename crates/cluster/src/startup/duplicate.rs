@@ -6,7 +6,7 @@
 //! ID per member. The process that was there first wins:
 //!
 //! - Before a starting node advertises its address, it probes that address and the one in its log
-//!   ([`SelfCheck`]). It stops if it finds another process with its ID.
+//!   ([`IdCheck`]). It stops if it finds another process with its ID.
 //! - A node that receives a hello with an unexpected boot ID probes the member's known address
 //!   ([`find_duplicate`]). If another process responds there, the caller is told to stop. If that
 //!   process is gone, the caller is accepted.
@@ -32,8 +32,12 @@ use trellis_types::NodeId;
 
 use super::hello::HelloError;
 use crate::{
-    ClusterContext, DataPlaneControl, IdentityChange, bootstrap::replacement, convert,
-    lifecycle::Stage, peer_client, timeouts::LIVE_REPORT_AGE_MAX,
+    ClusterContext, IdentityChange,
+    bootstrap::replacement,
+    convert,
+    health::contact::Contacts,
+    lifecycle::Stage,
+    peer_client::{self, classify_failed_hello},
 };
 
 /// How long [`probe_address`] waits for a hello response.
@@ -123,11 +127,7 @@ pub(crate) fn decide_claim(
 
 /// Sends a hello to `address`, where `node` is expected, and classifies the result. Without a
 /// response, a plain connection attempt distinguishes the causes.
-pub(crate) async fn probe_address(
-    context: &ClusterContext,
-    node: NodeId,
-    address: &str,
-) -> AddressProbe {
+async fn probe_address(context: &ClusterContext, node: NodeId, address: &str) -> AddressProbe {
     // Channels are cached by node ID, but this node probes its own ID at several addresses. The
     // default ID gets a new, uncached channel.
     let channel_key = if node == context.id() {
@@ -142,34 +142,39 @@ pub(crate) async fn probe_address(
         PROBE_TIMEOUT,
         context.hello_request(node),
     );
-    if let Ok(reply) = call.await {
-        replacement::on_hello_reply(context, &reply, address);
-        let cluster = reply
-            .cluster
-            .as_deref()
-            .and_then(convert::decode_cluster_id);
-        return if NodeId(reply.from) == node && cluster == context.cluster() {
-            AddressProbe::Node {
-                boot_id: BootId(reply.boot_id),
-                serving_time: Duration::from_millis(reply.serving_ms),
-            }
-        } else {
-            AddressProbe::OtherNode
-        };
+    let reply = match call.await {
+        Ok(reply) => reply,
+        Err(error) => {
+            let failure = classify_failed_hello(&context.peers, address, error).await;
+            return match failure.reachability {
+                Reachability::Connected => AddressProbe::Unresponsive,
+                Reachability::Refused => AddressProbe::Refused,
+                // A local firewall that rejects a former address must not keep the node from ever
+                // starting. The probes continue while it runs.
+                Reachability::Unreachable | Reachability::Unknown => AddressProbe::Unreachable,
+            };
+        }
+    };
+    replacement::on_hello_reply(context, &reply, address);
+    let cluster = reply
+        .cluster
+        .as_deref()
+        .and_then(convert::decode_cluster_id);
+    if NodeId(reply.from) != node || cluster != context.cluster() {
+        return AddressProbe::OtherNode;
     }
-    match context.peers.probe(address).await {
-        Reachability::Connected => AddressProbe::Unresponsive,
-        Reachability::Refused => AddressProbe::Refused,
-        Reachability::Unreachable => AddressProbe::Unreachable,
+    AddressProbe::Node {
+        boot_id: BootId(reply.boot_id),
+        serving_time: Duration::from_millis(reply.serving_ms),
     }
 }
 
 /// A starting node's check that no other process uses its ID.
-pub(crate) struct SelfCheck {
+pub(crate) struct IdCheck {
     started_at: Instant,
 }
 
-impl SelfCheck {
+impl IdCheck {
     pub(crate) fn new() -> Self {
         Self {
             started_at: time::now(),
@@ -236,29 +241,18 @@ async fn probe_and_accept(context: &ClusterContext, node: NodeId) -> AddressProb
             probe
         }
         // The node was in contact recently, so the partition may be in one direction only.
-        AddressProbe::Unreachable if has_recent_contact(context, node) => {
+        AddressProbe::Unreachable if Contacts::now(context).with(node).stores() => {
             AddressProbe::Unresponsive
         }
         probe => probe,
     }
 }
 
-/// Whether `node` has recently answered this leader's pings or sent a report, even if it cannot be
-/// reached now.
-fn has_recent_contact(context: &ClusterContext, node: NodeId) -> bool {
-    let is_leader = context.leader_term().is_some();
-    let is_live = |data_plane: &Arc<dyn DataPlaneControl>| is_leader && data_plane.is_live(node);
-    context.data_plane.get().is_some_and(is_live)
-        || context
-            .member_table
-            .has_report_within(node, LIVE_REPORT_AGE_MAX)
-}
-
 /// Checks the sender of a hello. Returns the other process that is accepted under the caller's node
 /// ID, if there is one.
 ///
 /// `advertised` is the caller's address. A caller with a log leaves it empty until it has passed
-/// its [`SelfCheck`].
+/// its [`IdCheck`].
 pub(crate) async fn find_duplicate(
     context: &Arc<ClusterContext>,
     caller: NodeId,
@@ -296,7 +290,7 @@ pub(crate) async fn find_duplicate(
             });
         }
     }
-    // An empty address means that the caller has not passed its self-check, so its boot ID is not
+    // An empty address means that the caller has not passed its ID check, so its boot ID is not
     // accepted yet.
     if !advertised.is_empty() {
         boot_ids.accept(caller, boot_id);

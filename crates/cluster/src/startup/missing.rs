@@ -2,26 +2,21 @@
 //!
 //! A node with an empty disk and no configured peers would bootstrap a single-node cluster. That is
 //! wrong if it was the first node of a cluster that has since grown. Members therefore keep sending
-//! hellos to the address of each member whose reports are missing, and a node without peers listens
-//! briefly before it bootstraps.
+//! hellos to the address of each member whose reports are missing (`health::greetings`), and a node
+//! without peers listens briefly before it bootstraps.
 //!
 //! If it receives a hello that is meant for a member with its name, it does not bootstrap, and
 //! tells the operator to set `join`. If it has already bootstrapped, it refuses clients.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::time::sleep;
 use tracing::error;
 use trellis_consensus::{Member, time};
 use trellis_rpc::{ClusterId, pb};
 use trellis_types::manual_link;
 
-use super::duplicate;
-use crate::{ClusterContext, timeouts::MISSING_REPORT_AGE};
-
-/// How often a node sends a hello to each missing member.
-const HELLO_INTERVAL: Duration = Duration::from_millis(200);
+use crate::ClusterContext;
 
 /// How long an empty node without configured peers listens before it bootstraps. This spans several
 /// Raft heartbeats.
@@ -34,7 +29,7 @@ const EXTENDED_LISTEN_TIME: Duration = Duration::from_secs(4);
 /// Waits until a cluster has looked for this node, or the listening time has passed.
 pub(crate) async fn listen_for_cluster(context: &ClusterContext) {
     let start = time::now();
-    while context.expected_elsewhere.get().is_none() {
+    while context.faults.expected_elsewhere.get().is_none() {
         let was_contacted = context.peer_identity().saw_foreign_request();
         if time::since(start)
             > if was_contacted {
@@ -46,25 +41,6 @@ pub(crate) async fn listen_for_cluster(context: &ClusterContext) {
             return;
         }
         sleep(LISTEN_TIME / 8).await;
-    }
-}
-
-/// Periodically sends a hello to each member whose reports are missing. Never returns.
-pub(crate) async fn contact_missing_members(context: Arc<ClusterContext>) {
-    loop {
-        sleep(HELLO_INTERVAL).await;
-        let members = context.membership().members.into_values();
-        let is_missing = |member: &Member| {
-            let report = context.member_table.get(member.id);
-            member.id != context.id() && report.is_none_or(|(_, age)| age > MISSING_REPORT_AGE)
-        };
-        let missing: Vec<Member> = members.filter(is_missing).collect();
-        // The results are not needed. It is enough that whichever node is at the address receives
-        // the hello.
-        let calls = missing
-            .iter()
-            .map(|member| duplicate::probe_address(&context, member.id, &member.address));
-        join_all(calls).await;
     }
 }
 
@@ -85,7 +61,7 @@ pub(crate) fn displaced_member(
     // lost its disk has a new ID, and no ancestors.
     let is_from_clone = member.id == context.id()
         || (member.id.0 == request.from && !context.ancestors().is_empty());
-    // The advice needs the caller's address, which it sends once it has passed its self-check.
+    // The advice needs the caller's address, which it sends once it has passed its ID check.
     let has_address = !request.address.is_empty();
     let is_alone = context.membership().members.len() == 1;
     (is_alone && has_address && !is_from_clone).then_some(member)
@@ -112,7 +88,13 @@ pub(crate) fn on_hello_for_member(
         member.id,
         manual_link("docs/errors/forming.md")
     );
-    if context.expected_elsewhere.set(reason.clone()).is_ok() && has_log {
+    if context
+        .faults
+        .expected_elsewhere
+        .set(reason.clone())
+        .is_ok()
+        && has_log
+    {
         error!(why = reason, "refusing all clients");
     }
     context.update_client_block();

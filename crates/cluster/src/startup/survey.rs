@@ -9,7 +9,7 @@ use trellis_types::NodeId;
 
 use crate::{
     convert,
-    peer_client::{self, CallError, describe_rpc_error},
+    peer_client::{self, NoResponse, classify_failed_hello},
 };
 
 /// How long a member may take to respond. This is longer than between running nodes, because a
@@ -37,7 +37,7 @@ pub struct SurveyResponse {
 pub async fn survey(
     network: Arc<dyn Network>,
     members: Vec<Member>,
-) -> Vec<(Member, Result<SurveyResponse, String>)> {
+) -> Vec<(Member, Result<SurveyResponse, NoResponse>)> {
     let anonymous = Identity {
         cluster: ClusterId::NONE,
         node: NodeId::default(),
@@ -66,8 +66,7 @@ pub async fn survey(
                 leader: reply.leader.map(NodeId),
                 last_log: reply.last_log.map(Position::from),
             }),
-            Err(CallError::Failed(status)) => Err(describe_rpc_error(&status)),
-            Err(CallError::TimedOut) => Err("does not respond".to_owned()),
+            Err(error) => Err(classify_failed_hello(&peers, &member.address, error).await),
         };
         (member, result)
     });

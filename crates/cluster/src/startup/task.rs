@@ -3,7 +3,7 @@
 //!
 //! 1. A node without a log entry first bootstraps or joins a cluster ([`bootstrap_or_join`]).
 //! 2. Every node then repeats the hello handshake until [`decide_hello`] lets it proceed and its
-//!    [`SelfCheck`] finds no duplicate. Until then it neither votes nor accepts entries.
+//!    [`IdCheck`] finds no duplicate. Until then it neither votes nor accepts entries.
 //! 3. A node that was just restored or recovered looks for another cluster with the same jobs.
 //! 4. The node starts Raft. The initializer of a new cluster also writes the first log entry.
 //!
@@ -23,7 +23,7 @@ use trellis_queue::{Feature, Setting};
 use trellis_types::NodeId;
 
 use super::{
-    duplicate::{self, IdClaim, SelfCheck},
+    duplicate::{self, IdCheck, IdClaim},
     hello::{
         HelloDecision, HelloResponse, LocalProgress, ParticipateReason, decide_hello, stop_reason,
     },
@@ -114,12 +114,12 @@ async fn handshake(
 ) -> Result<bool, FatalError> {
     let mut backoff = Backoff::new();
     let mut responses: BTreeMap<NodeId, HelloResponse> = BTreeMap::new();
-    let self_check = SelfCheck::new();
+    let id_check = IdCheck::new();
     loop {
         let Some(local) = local_progress(context, consensus) else {
             return Err(FatalError::Unbound);
         };
-        let claim = self_check.run(context).await;
+        let claim = id_check.run(context).await;
         if let IdClaim::Taken(address) = &claim {
             return Err(duplicate::duplicate_error(context, address).into());
         }

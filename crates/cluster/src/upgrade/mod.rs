@@ -71,6 +71,10 @@ impl ClusterHandle {
             ));
         }
         let subject = self.subject();
+        if upgrade_status(context).is_some_and(|status| !status.behind.is_empty()) {
+            // A member may only seem to be behind because its report is missing. This waits for it.
+            self.require_all_running().await?;
+        }
         let Some(status) = upgrade_status(context) else {
             let level = *context.watch_level().borrow();
             return Ok(format!(
@@ -78,7 +82,6 @@ impl ClusterHandle {
             ));
         };
         if !status.behind.is_empty() {
-            self.require_all_running().await?;
             return Err(self.behind_error(&status.behind));
         }
         self.require_level(status.level).await?;

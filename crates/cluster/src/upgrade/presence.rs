@@ -3,10 +3,20 @@
 //! A member may have been stopped for a rollback, and could not return once the level has risen.
 //! Its last report does not show that, so each member is asked.
 
-use futures::future::join_all;
-use trellis_consensus::Member;
+use std::time::Duration;
 
-use crate::{ClusterContext, membership::probe::greet};
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+use trellis_consensus::Member;
+use trellis_types::NodeId;
+
+use crate::{ClusterContext, health::greetings::greet};
+
+/// How long the first report of a member may take to reach this node. It goes to the leader with
+/// that member's next round of reports, and from there to this node with one of its own.
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Fails unless all members respond now and none is about to stop. The error names each member that
 /// is in the way, and says what to do about it.
@@ -29,10 +39,6 @@ async fn obstacle(context: &ClusterContext, member: &Member) -> Option<String> {
     if *id == context.id() {
         return context.is_draining().then(draining);
     }
-    let is_known_version = |version: &str| {
-        let row = context.member_table.get(*id);
-        version == context.version || row.is_some_and(|(report, _)| report.version == version)
-    };
     match greet(context, member).await {
         // The command has the ID, because a replacement may share the name.
         Err(cause) => Some(format!(
@@ -40,11 +46,26 @@ async fn obstacle(context: &ClusterContext, member: &Member) -> Option<String> {
              it or run `trellis member remove {id}`"
         )),
         Ok(reply) if reply.draining => Some(draining()),
-        // The level in its last report is that of the binary that it ran before.
-        Ok(reply) if !is_known_version(&reply.version) => Some(format!(
-            "{name} has started with version {}: wait until it is ready, and upgrade it if necessary",
+        Ok(reply) if has_report_of_version(context, *id, &reply.version).await => None,
+        Ok(reply) => Some(format!(
+            "{name} has started with version {}, but has not reported yet: wait until it is ready, and upgrade it \
+             if necessary",
             reply.version
         )),
-        Ok(_) => None,
     }
+}
+
+/// Waits briefly for a report of the binary that `node` runs now, because only that has its level.
+/// It is missing just after that node or this one has restarted.
+async fn has_report_of_version(context: &ClusterContext, node: NodeId, version: &str) -> bool {
+    let has_report = || {
+        let row = context.member_table.get(node);
+        row.is_some_and(|(report, _)| report.version == version)
+    };
+    let wait = async {
+        while !has_report() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(FIRST_REPORT_TIMEOUT, wait).await.is_ok()
 }

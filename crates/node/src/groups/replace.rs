@@ -245,7 +245,7 @@ impl Replacement<'_> {
             }
             Err(error) => {
                 let is_reused = self.target.addresses.iter().any(|new| new == address);
-                if self.force || is_reused || !accepts_connections(self.context, address).await {
+                if self.force || is_reused || !may_be_running(self.context, address).await {
                     return Ok(());
                 }
                 format!(
@@ -259,9 +259,9 @@ impl Replacement<'_> {
     }
 }
 
-async fn accepts_connections(context: &ClusterContext, address: &str) -> bool {
+async fn may_be_running(context: &ClusterContext, address: &str) -> bool {
     let result = timeout(CONNECT_TIMEOUT, context.peers.probe(address)).await;
-    matches!(result, Ok(Reachability::Connected))
+    result.is_ok_and(Reachability::may_be_running)
 }
 
 /// Whether the reply comes from a group of an older release. That reports no table, but it responds

@@ -18,7 +18,9 @@ use crate::{
     exit::{Exit, Failure},
     peers,
     rebuild_guard::{reject_only_copy, verify_other_copies},
-    serve::{process::restrict_umask, scrub::STILL_VERIFYING, security::PortSecurity, storage},
+    serve::{
+        process::restrict_umask, security::PortSecurity, storage, verification::STILL_VERIFYING,
+    },
 };
 
 /// How long to wait for the scrubs of the other nodes. This is enough for about 600 GiB.

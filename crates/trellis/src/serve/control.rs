@@ -24,10 +24,10 @@ use trellis_types::manual_link;
 use super::{
     open::{NO_PEERS_ERROR, has_configured_peers},
     removed,
-    scrub::{STILL_VERIFYING, Verification},
     signals::{SignalAction, Signals},
     storage,
     systemd::SystemdNotifier,
+    verification::{STILL_VERIFYING, Verification},
 };
 use crate::{
     advice::{forced_rebuild, undo_rebuild},

@@ -83,5 +83,6 @@ pub(super) fn member_settings(settings: &Settings) -> MemberSettings {
         jobs_max: settings.sizes().jobs_max,
         default_messages_max: settings.default_max_messages,
         slow_node_delay: settings.slow_node_delay,
+        scrub_period: settings.scrub_period,
     }
 }

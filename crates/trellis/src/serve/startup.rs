@@ -145,14 +145,13 @@ pub(super) async fn run(
     state.metrics().register(&mut registry);
 
     let scrubber = Scrubber::new(
-        &settings,
-        identity_store.get().node,
+        settings.data_dir.clone(),
         log.clone(),
         Arc::clone(&state),
         &mut registry,
     );
     let volume = Volume {
-        scrubber: Arc::clone(&scrubber),
+        scrubber,
         dir: settings.data_dir.clone(),
         log: log.clone(),
         state: Arc::clone(&state),
@@ -180,9 +179,6 @@ pub(super) async fn run(
     // is open.
     node.set_listening(false);
     memory_probe::install(node.data_plane(), &settings);
-    node.cluster().add_inspector(scrubber.clone());
-    tokio::spawn(Arc::clone(&scrubber).hand_over_while_damaged(node.cluster().clone()));
-    tokio::spawn(scrubber.run());
     node.cluster().add_inspector(security.inspector);
     node.data_plane().metrics().register(&mut registry);
     let push_metrics = PushMetrics::default();

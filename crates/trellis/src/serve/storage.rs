@@ -3,9 +3,11 @@
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use trellis_consensus::Membership;
 use trellis_node::cluster::{Disk, DiskSpace, Identity, IdentityChange, IdentityRecord};
-use trellis_rpc::pb::{ClockCheckpoint, ScrubResult};
+use trellis_node::cluster::{ScrubOutcome, ScrubRecord};
+use trellis_rpc::pb::ClockCheckpoint;
 use trellis_store::{
     IdentityError, IdentityStore, ListedMember, LogStore, OpenError, Quarantine, RocksStateStore,
     free_space, read_clock_checkpoint, write_clock_checkpoint, write_member_list,
@@ -67,7 +69,7 @@ pub(super) struct Volume {
     pub(super) dir: PathBuf,
     pub(super) log: LogStore,
     pub(super) state: Arc<RocksStateStore>,
-    pub(super) scrubber: Arc<Scrubber>,
+    pub(super) scrubber: Scrubber,
     /// The reason in the directory's quarantine file when the store was opened, if it had one.
     pub(super) quarantine_reason: Option<String>,
 }
@@ -102,12 +104,22 @@ impl Disk for Volume {
         self.state.has_deferred_copies()
     }
 
-    fn is_damaged(&self) -> bool {
-        self.scrubber.damage().is_some()
+    fn scrub_record(&self) -> ScrubRecord {
+        let stored = self.state.scrub_file().get();
+        ScrubRecord {
+            scheduled_from_s: stored.scheduled_from,
+            damage: stored.damage,
+            installs: self.state.completed_installs(),
+        }
     }
 
-    fn request_scrub(&self, age_max: Duration) -> Option<ScrubResult> {
-        Some(self.scrubber.request(age_max))
+    fn schedule_scrubs_from(&self, seconds: u64) {
+        let file = self.state.scrub_file();
+        file.update(|record| record.scheduled_from = seconds);
+    }
+
+    fn scrub(&self) -> BoxFuture<'static, ScrubOutcome> {
+        Box::pin(self.scrubber.clone().run())
     }
 
     fn oldest_write_age(&self) -> Option<Duration> {

@@ -6,9 +6,9 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use trellis_cluster::Disk;
-use trellis_cluster::DiskSpace;
+use trellis_cluster::{Disk, DiskSpace, ScrubOutcome, ScrubRecord};
 use trellis_consensus::testing::MemoryLog;
 use trellis_rpc::pb::ClockCheckpoint;
 
@@ -39,6 +39,7 @@ pub(super) struct SimDisk {
     free_bytes: AtomicU64,
     frequent_snapshots: AtomicBool,
     clock_checkpoint: Mutex<Option<ClockCheckpoint>>,
+    scrub_record: Mutex<ScrubRecord>,
 }
 
 impl SimDisk {
@@ -49,6 +50,7 @@ impl SimDisk {
             free_bytes: AtomicU64::new(TOTAL_BYTES / 2),
             frequent_snapshots: AtomicBool::new(false),
             clock_checkpoint: Mutex::default(),
+            scrub_record: Mutex::default(),
         }
     }
 
@@ -108,6 +110,18 @@ impl Disk for SimDisk {
 
     fn state_bytes(&self) -> u64 {
         0
+    }
+
+    fn scrub_record(&self) -> ScrubRecord {
+        self.scrub_record.lock().clone()
+    }
+
+    fn schedule_scrubs_from(&self, seconds: u64) {
+        self.scrub_record.lock().scheduled_from_s = seconds;
+    }
+
+    fn scrub(&self) -> BoxFuture<'static, ScrubOutcome> {
+        Box::pin(async { ScrubOutcome::Intact })
     }
 
     fn oldest_write_age(&self) -> Option<Duration> {

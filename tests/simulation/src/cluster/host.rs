@@ -225,6 +225,7 @@ impl Host {
                 jobs_max: self.jobs_max,
                 default_messages_max: 0,
                 slow_node_delay: trellis_node::cluster::SLOW_NODE_DELAY_DEFAULT,
+                scrub_period: Duration::ZERO,
             },
             version: "0.0.0-sim".to_owned(),
         }

@@ -19,7 +19,7 @@ fn three_voters() -> ClusterView {
         .into();
     let member_view = MemberView {
         live: true,
-        responds: false,
+        runs: false,
         acknowledges: true,
         has_open_incarnation: true,
         lag: Some(0),
@@ -29,6 +29,7 @@ fn three_voters() -> ClusterView {
         quarantined: false,
         unfit: false,
         draining: false,
+        counts: true,
     };
     ClusterView {
         leader: NodeId(1),
@@ -217,7 +218,7 @@ fn a_learner_is_promoted_only_after_catching_up() {
         .with_learner(4, "n4")
         .with_view(4, |member_view| member_view.live = false);
     assert_idle(&unreachable, "is unreachable");
-    let copying = unreachable.with_view(4, |member_view| member_view.responds = true);
+    let copying = unreachable.with_view(4, |member_view| member_view.runs = true);
     assert_idle(&copying, "its copy of the state");
     assert_eq!(
         next_step(&three_voters().with_learner(4, "n4")),
@@ -415,10 +416,10 @@ fn leadership_goes_to_the_reachable_voter_with_the_least_lag() {
     assert_eq!(cluster_view.transferee(None), Some(NodeId(3)));
     assert_eq!(cluster_view.transferee(Some(NodeId(2))), Some(NodeId(2)));
     let cluster_view = cluster_view.with_view(3, |member_view| member_view.unfit = true);
-    assert_eq!(cluster_view.fit_transferee(), Some(NodeId(2)));
+    assert_eq!(cluster_view.successor(Successor::Fit), Some(NodeId(2)));
     let cluster_view = cluster_view.with_dead(2);
     assert_eq!(cluster_view.transferee(None), Some(NodeId(3)));
-    assert_eq!(cluster_view.fit_transferee(), None);
+    assert_eq!(cluster_view.successor(Successor::Fit), None);
     assert_eq!(
         three_voters().with_dead(3).transferee(Some(NodeId(3))),
         None
@@ -435,7 +436,7 @@ fn leadership_goes_to_an_unfit_voter_rather_than_to_one_that_is_seconds_behind()
         .with_view(2, fall_behind)
         .with_view(3, |member_view| member_view.unfit = true);
     assert_eq!(cluster_view.transferee(None), Some(NodeId(3)));
-    assert_eq!(cluster_view.fit_transferee(), None);
+    assert_eq!(cluster_view.successor(Successor::Fit), None);
 }
 
 #[test]
@@ -445,4 +446,33 @@ fn a_dead_voter_is_no_alternative_to_a_draining_one() {
     let other_dead = one_draining.with_dead(3);
     assert!(other_dead.has_only_draining_candidates());
     assert!(!other_dead.with_dead(2).has_only_draining_candidates());
+}
+
+#[test]
+fn each_demand_accepts_fewer_successors() {
+    let demands = [
+        Successor::Any,
+        Successor::NotDraining,
+        Successor::Fit,
+        Successor::Counting,
+    ];
+    let met = |change: fn(&mut MemberView)| {
+        let view = three_voters().with_dead(3).with_view(2, change);
+        demands.map(|demand| view.successor(demand).is_some())
+    };
+    assert_eq!(met(|_| {}), [true; 4]);
+    assert_eq!(
+        met(|member| member.counts = false),
+        [true, true, true, false]
+    );
+    assert_eq!(
+        met(|member| member.unfit = true),
+        [true, true, false, false]
+    );
+    let drain = |member: &mut MemberView| {
+        member.unfit = true;
+        member.draining = true;
+    };
+    assert_eq!(met(drain), [true, false, false, false]);
+    assert_eq!(met(|member| member.quarantined = true), [false; 4]);
 }

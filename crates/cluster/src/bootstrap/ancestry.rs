@@ -9,7 +9,7 @@ use crate::convert::decode_cluster_id;
 
 /// What a hello or its reply says about the sender and the origin of its data.
 #[derive(Clone, Debug)]
-pub(super) struct Lineage {
+pub(super) struct Ancestry {
     pub node: u64,
     pub boot_id: u64,
     pub name: String,
@@ -22,7 +22,7 @@ pub(super) struct Lineage {
     pub is_serving: bool,
 }
 
-impl Lineage {
+impl Ancestry {
     /// Returns `None` if the sender is not bound to a cluster.
     pub(super) fn from_request(request: &pb::HelloRequest) -> Option<Self> {
         let ancestors = request.ancestors.iter();
@@ -99,8 +99,8 @@ mod tests {
     use super::*;
 
     /// The only node of the cluster `id`.
-    fn node(id: u64, ancestors: &[u128], unstarted_data_ms: Option<u64>) -> Lineage {
-        Lineage {
+    fn node(id: u64, ancestors: &[u128], unstarted_data_ms: Option<u64>) -> Ancestry {
+        Ancestry {
             node: id,
             boot_id: id,
             name: format!("n{id}"),
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_wins(winner: &Lineage, loser: &Lineage) {
+    fn assert_wins(winner: &Ancestry, loser: &Ancestry) {
         assert!(loser.yields_to(winner));
         assert!(!winner.yields_to(loser));
     }
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn one_copy_of_a_restored_directory_wins() {
         let original = node(2, &[1], Some(9));
-        let copy = Lineage {
+        let copy = Ancestry {
             boot_id: 7,
             ..original.clone()
         };
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn a_node_has_no_conflict_with_itself_a_member_or_an_unrelated_cluster() {
         let own = node(2, &[1], Some(9));
-        let member = Lineage {
+        let member = Ancestry {
             cluster: own.cluster,
             ..node(3, &[1], None)
         };
