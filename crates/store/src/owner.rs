@@ -23,6 +23,8 @@ pub fn check_new_owner(dir: &Path) -> Result<(), OpenError> {
     if let Some(owner) = node_user(dir) {
         return reject_root(dir, owner);
     }
+    // The ancestors of a relative path such as `data` would not include the working directory.
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     for ancestor in dir.ancestors() {
         if let Ok(metadata) = ancestor.metadata() {
             return reject_root(ancestor, metadata.uid());
