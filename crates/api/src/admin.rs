@@ -8,10 +8,6 @@ use trellis_types::GroupId;
 
 use crate::cluster::Disk;
 
-/// The [`MemberStatus::why_absent`] of a member whose process responds. The CLI compares it, so it
-/// must not change.
-pub const RUNS_WITHOUT_SERVING: &str = "it responds but serves no clients, as after a drain; run `trellis status` on it for the reason";
-
 /// The response to `GET /v1/members`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -10,9 +10,7 @@ use serde::{Deserialize, Serialize};
 use trellis_types::NodeId;
 use utoipa::ToSchema;
 
-/// The [`VoterVerdict::reason`] of a voter that is draining. Nodes and CLIs compare it, so it must
-/// not change.
-pub const DRAINING: &str = "is draining";
+use crate::phrases::DRAINING;
 
 /// Whether a shard can lose a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use trellis_queue::managed::QueueError;
 use utoipa::ToSchema;
 
+use crate::phrases;
+
 /// The start of the advice for HTTP clients in the detail of `queue_not_found`. [`Problem::reason`]
 /// cuts the detail there.
 const CREATE_HINT: &str = "; PUT /v1/queues/";
@@ -231,7 +233,7 @@ impl Problem {
         let detail = if path.ends_with('/') {
             "the path ends with a slash: add the missing name or remove the slash"
         } else {
-            "/v1/openapi.json lists all endpoints"
+            &format!("{} lists all endpoints", phrases::OPENAPI_PATH)
         };
         Self::new(Code::RouteNotFound, detail)
     }
@@ -369,10 +371,11 @@ impl From<QueueError> for Problem {
                 Code::Contradiction,
                 "a plain tube cannot keep the messages' keys: first run `trellis tubes convert` for the target",
             ),
-            QueueError::KeyFull => (
-                Code::QueueFull,
-                "the message's key has as many messages as per_key.max_messages allows",
-            ),
+            QueueError::KeyFull => {
+                let limit = phrases::KEY_LIMIT;
+                let detail = format!("the message's key has as many messages as {limit} allows");
+                return Self::new(Code::QueueFull, detail);
+            }
             QueueError::QueueFull => (
                 Code::QueueFull,
                 "the queue has reached max_messages or max_bytes, or the cluster's default_max_messages",

@@ -29,6 +29,7 @@ mod openapi;
 mod operation;
 mod patch;
 pub mod permissions;
+pub mod phrases;
 pub mod queues;
 mod raw;
 pub mod routes;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
-use trellis_api::assessment::Assessment;
+use trellis_api::{assessment::Assessment, phrases::DRAIN_IS_WAITING};
 use trellis_consensus::{Member, time};
 use trellis_rpc::pb;
 
@@ -214,10 +214,10 @@ fn majority_at_risk(mut assessment: Assessment, own_id: &str) -> Option<String> 
     let names = names.join(", ");
     Some(match &assessment.note {
         Some(note) if assessment.failure_tolerance.is_none() => {
-            format!("stopping this node may leave no majority ({note}): waiting for {names}")
+            format!("{DRAIN_IS_WAITING} may leave no majority ({note}): waiting for {names}")
         }
         _ => format!(
-            "stopping this node would leave no majority ({}): waiting for {names}",
+            "{DRAIN_IS_WAITING} would leave no majority ({}): waiting for {names}",
             assessment.problems().join("; ")
         ),
     })

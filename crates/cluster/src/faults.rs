@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tracing::{error, info, warn};
-use trellis_api::assessment::{self, WarningKind};
+use trellis_api::{assessment::WarningKind, phrases};
 use trellis_consensus::{blocking, time};
 use trellis_types::manual_link;
 
@@ -132,7 +132,7 @@ impl Fault {
             Self::CannotWrite => Some("cannot write to its data directory"),
             Self::Damaged => Some("has damaged data"),
             Self::CertificateRefused => Some("has a certificate that its peers would refuse"),
-            Self::Draining => Some(assessment::DRAINING),
+            Self::Draining => Some(phrases::DRAINING),
             // The leader knows of these without being told.
             Self::Quarantined | Self::Diverged | Self::LowOnDisk | Self::Slow => None,
             // These do not keep the node from storing entries.
@@ -370,6 +370,6 @@ mod tests {
             .into_iter()
             .filter_map(Fault::impairment)
             .next_back();
-        assert_eq!(last, Some(assessment::DRAINING));
+        assert_eq!(last, Some(phrases::DRAINING));
     }
 }

@@ -32,7 +32,7 @@ const READ_BYTES: (usize, usize) = (1024, 64 * 1024);
 /// have half-closed, so a DNS lookup or one failure behind a load balancer must not suffice.
 const ABANDON_DELAY: Duration = Duration::from_secs(1);
 
-/// While a certificate is refused, a new client stays connected for at least this long. Such a
+/// While TLS handshakes fail, a new client stays connected for at least this long. Such a
 /// failure lasts until someone acts, and some libraries reconnect at once.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
@@ -126,8 +126,7 @@ async fn find_first_node(
         .max(settings.outage_timeout.min(settings.resume_timeout));
     let errors = dialer.describe_errors(None);
     report(context, &Failure::NoNode, limit, &errors);
-    // This covers both the proxy's certificate and those of the nodes.
-    if errors.contains("certificate") {
+    if dialer.has_tls_failure() {
         sleep_until(start + REFUSAL_DELAY).await;
     }
     None

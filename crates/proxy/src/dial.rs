@@ -24,7 +24,7 @@ use trellis_wire::beanstalk::{
 
 use crate::{
     context::ProxyContext,
-    nodes::{Health, Node, NodeStream, NodeUse},
+    nodes::{DialError, Health, Node, NodeStream, NodeUse},
     spares::Spare,
 };
 
@@ -32,9 +32,6 @@ pub(crate) const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The time limit for connecting, the TLS handshake and the reply to the hello.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-
-const CLOSED: &str =
-    "it closed the connection; it may be full, need tls: or not allow this address";
 
 /// A connection to a node that has replied to the hello.
 pub(crate) struct Dialed {
@@ -91,10 +88,11 @@ impl<'a> Dialer<'a> {
                 let rank = match node.health() {
                     Health::Unknown => Rank::Preferred,
                     Health::Usable { welcome, .. } => rank(&node, welcome.as_ref())?,
-                    Health::Unusable { error, .. }
-                        if error == CLOSED
-                            && cluster.is_some()
-                            && !closed_by.iter().any(|other| Arc::ptr_eq(other, &node)) =>
+                    Health::Unusable {
+                        error: DialError::Closed,
+                        ..
+                    } if cluster.is_some()
+                        && !closed_by.iter().any(|other| Arc::ptr_eq(other, &node)) =>
                     {
                         Rank::Full
                     }
@@ -144,7 +142,7 @@ impl<'a> Dialer<'a> {
                         }
                         return dialed;
                     }
-                    if matches!(node.health(), Health::Unusable { error, .. } if error == CLOSED) {
+                    if matches!(node.health(), Health::Unusable { error: DialError::Closed, .. }) {
                         closed_by.retain(|other| !Arc::ptr_eq(other, &node));
                         closed_by.push(Arc::clone(&node));
                     }
@@ -205,6 +203,20 @@ impl<'a> Dialer<'a> {
         errors.join("; ")
     }
 
+    /// Whether the latest attempt at any node has failed in the TLS handshake.
+    pub(crate) fn has_tls_failure(&self) -> bool {
+        let nodes = self.context.nodes.all();
+        nodes.iter().any(|node| {
+            matches!(
+                node.health(),
+                Health::Unusable {
+                    error: DialError::Tls(_),
+                    ..
+                }
+            )
+        })
+    }
+
     /// Connects to a node, and records its health.
     pub(crate) async fn attempt(&self, used: NodeUse) -> Option<Dialed> {
         let (node, since) = (Arc::clone(used.node()), Instant::now());
@@ -216,7 +228,7 @@ impl<'a> Dialer<'a> {
                 at: Instant::now(),
             },
             Err(error) => Health::Unusable {
-                error: describe_failure(error),
+                error: classify_failure(error),
                 since,
             },
         };
@@ -297,13 +309,19 @@ impl<'a> Dialer<'a> {
     }
 }
 
-fn describe_failure(error: &io::Error) -> String {
+fn classify_failure(error: &io::Error) -> DialError {
     match error.kind() {
         // A node that closes a connection without reading the hello causes a reset.
         io::ErrorKind::UnexpectedEof
         | io::ErrorKind::ConnectionReset
-        | io::ErrorKind::BrokenPipe => CLOSED.to_owned(),
-        _ => trellis_tls::handshake_failure(error).unwrap_or_else(|| error.to_string()),
+        | io::ErrorKind::BrokenPipe => DialError::Closed,
+        // All errors of rustls have this kind. A node's refusal of the proxy's certificate arrives
+        // only with the first read, so it has not been explained yet.
+        io::ErrorKind::InvalidData => {
+            let reason = trellis_tls::handshake_failure(error);
+            DialError::Tls(reason.unwrap_or_else(|| error.to_string()))
+        }
+        _ => DialError::Other(error.to_string()),
     }
 }
 

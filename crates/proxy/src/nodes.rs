@@ -48,10 +48,31 @@ pub(crate) enum Health {
         at: Instant,
     },
     Unusable {
-        error: String,
+        error: DialError,
         /// When the first failed attempt began.
         since: Instant,
     },
+}
+
+/// Why an attempt to connect to a node has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum DialError {
+    /// The node has closed the connection without a reply.
+    Closed,
+    /// The handshake has failed, usually because either side refuses the other's certificate.
+    Tls(String),
+    Other(String),
+}
+
+impl std::fmt::Display for DialError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Closed => {
+                "it closed the connection; it may be full, need tls: or not allow this address"
+            }
+            Self::Tls(reason) | Self::Other(reason) => reason,
+        })
+    }
 }
 
 #[derive(Default)]

@@ -70,7 +70,7 @@ async fn probe_node(context: &ProxyContext, node: &Arc<Node>) {
             Health::Unusable { error, since }
                 if !is_reported && since.elapsed() >= REPORT_DELAY =>
             {
-                warn!(address = %node, why = error, "a node in --to is unusable");
+                warn!(address = %node, why = error.to_string(), "a node in --to is unusable");
                 is_reported = true;
             }
             Health::Usable { .. } if is_reported => {

@@ -86,7 +86,10 @@ impl ClientTls {
         }
         let config = Arc::clone(&self.0.get().config);
         let handshake = TlsConnector::from(config).connect(name, stream).await;
-        handshake.map_err(|error| handshake_failure(&error).map_or(error, io::Error::other))
+        handshake.map_err(|error| match handshake_failure(&error) {
+            Some(reason) => io::Error::new(error.kind(), reason),
+            None => error,
+        })
     }
 }
 

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use trellis_api::{
     admin::{MemberStatus, UnreachableGroup, UpgradeStatus},
     assessment::Assessment,
+    phrases,
 };
 
 use crate::{
@@ -241,10 +242,14 @@ pub fn format_health(body: &Value) -> String {
 /// Returns the mark of a health check. In JSON, `ok` says only that the check leaves the node
 /// ready, so the text decides. That also works with nodes of earlier releases.
 fn check_label(ok: bool, found: &str) -> &'static str {
-    const PROBLEMS: [&str; 3] = ["refused:", "stalled:", "unresolved:"];
+    const PROBLEMS: [&str; 3] = [
+        phrases::CHECK_REFUSED,
+        phrases::CHECK_STALLED,
+        phrases::CHECK_UNRESOLVED,
+    ];
     if !ok {
         "NO"
-    } else if found == "not known yet" {
+    } else if found == phrases::CHECK_UNKNOWN {
         "??"
     } else if PROBLEMS.iter().any(|prefix| found.starts_with(prefix)) {
         "!!"
@@ -322,10 +327,16 @@ fn format_cluster_warnings(status: &StatusSummary) -> String {
 fn format_member_problems(members: &[MemberStatus]) -> String {
     let lines = members.iter().flat_map(|member| {
         let MemberStatus { name, address, .. } = member;
+        let runs = member.why_absent.as_deref() == Some(phrases::RUNS_WITHOUT_SERVING);
+        let absence = if runs {
+            "out of service"
+        } else {
+            "unreachable"
+        };
         let problems = [
             ("slow", &member.slow),
             ("not catching up", &member.not_catching_up),
-            ("unreachable", &member.why_absent),
+            (absence, &member.why_absent),
         ];
         let problems = problems.into_iter().filter_map(move |(state, reason)| {
             Some(format!(

@@ -273,6 +273,9 @@ fn refusal(assessment: &Assessment) -> Option<String> {
     if !problems.is_empty() {
         reasons.push(format!("not all voters are available: {problems}"));
     }
+    for voter in assessment.voters.iter().filter(|voter| voter.is_draining()) {
+        reasons.push(format!("restart {} to end its drain", voter.name));
+    }
     let warnings = assessment.warnings.iter();
     reasons.extend(
         warnings

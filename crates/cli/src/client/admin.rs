@@ -135,7 +135,7 @@ impl AdminResponse {
     fn failure(&self) -> Failure {
         let message = match self.body["error"].as_str().or(self.body["detail"].as_str()) {
             // Only the HTTP API refers to its own document.
-            Some(error) if error.contains("/v1/openapi.json") => {
+            Some(error) if error.contains(trellis_api::phrases::OPENAPI_PATH) => {
                 "this is the port of the HTTP API; --addr needs the admin port, 11302 by default"
                     .to_owned()
             }

@@ -9,6 +9,7 @@ use trellis_api::{
     fields::{message_id, parse_id},
     history::{Coverage, RESENT_FROM, SearchQuery},
     messages::Message,
+    phrases::KEY_LIMIT,
     routes::ResendMessage,
     send::SentMessages,
 };
@@ -183,7 +184,7 @@ impl Originals {
 /// Whether a send was refused because the message's key is full. A full queue has the same error
 /// code, so this also checks which setting the error message names.
 pub(super) fn is_key_full(error: &ClientError) -> bool {
-    error.has_code(Code::QueueFull) && error.failure.message.contains("per_key.max_messages")
+    error.has_code(Code::QueueFull) && error.failure.message.contains(KEY_LIMIT)
 }
 
 pub(super) fn send_copy(

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use trellis_api::assessment::{Assessment, DRAINING, Warning, WarningKind};
+use trellis_api::{
+    assessment::{Assessment, Warning, WarningKind},
+    phrases::DRAINING,
+};
 use trellis_consensus::{Consensus, Member, Membership, RaftMetrics, time};
 use trellis_rpc::{TLS_FAILURE, pb::SelfCheck};
 use trellis_tls::OWN_CERTIFICATE;

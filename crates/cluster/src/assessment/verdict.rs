@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trellis_api::assessment::{Assessment, DRAINING, VoterVerdict};
+use trellis_api::{
+    assessment::{Assessment, VoterVerdict},
+    phrases::DRAINING,
+};
 use trellis_consensus::{Member, Membership};
 use trellis_types::NodeId;
 

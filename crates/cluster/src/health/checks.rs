@@ -3,6 +3,7 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use serde::Serialize;
+use trellis_api::phrases::{CHECK_REFUSED, CHECK_STALLED, CHECK_UNKNOWN, CHECK_UNRESOLVED};
 use trellis_consensus::{Consensus, time};
 use trellis_queue::ServerView;
 
@@ -18,10 +19,6 @@ const STALL_CHECK_AGE_MAX: Duration = Duration::from_secs(30);
 /// A node is not ready if its applied index trails the leader's by more entries than this. That is
 /// about ten seconds in a busy cluster.
 const READY_LAG_MAX: u64 = 5_000;
-
-/// What a check reports if it has nothing to judge by. It does not make the node unready, but
-/// `trellis health` recognizes this text and does not show the check as passed.
-const UNKNOWN: &str = "not known yet";
 
 /// The names of all checks, in the order in which they are reported.
 pub const CHECKS: [&str; 13] = [
@@ -153,7 +150,7 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
         found: if has_leader || lag > 0 {
             format!("{lag} entries behind the leader")
         } else {
-            UNKNOWN.to_owned()
+            CHECK_UNKNOWN.to_owned()
         },
     });
 
@@ -195,12 +192,12 @@ fn digest_check(context: &ClusterContext) -> Check {
         name: "digest",
         ok: divergence.is_none() || context.role().leader_term().is_some(),
         found: match (divergence, last_match) {
-            (Some((_, reason)), _) => format!("unresolved: {reason}"),
+            (Some((_, reason)), _) => format!("{CHECK_UNRESOLVED} {reason}"),
             _ if is_alone(context) => "no other replica to compare with".to_owned(),
             (None, Some(index)) if !is_quarantined => {
                 format!("matched another replica at index {index}")
             }
-            _ => UNKNOWN.to_owned(),
+            _ => CHECK_UNKNOWN.to_owned(),
         },
     }
 }
@@ -232,7 +229,7 @@ fn disk_check(context: &ClusterContext) -> Check {
             "low on disk space ({free} MiB free); the cluster continues without this node until space is freed"
         ),
         Some(free) => format!("{free} MiB free"),
-        None => UNKNOWN.to_owned(),
+        None => CHECK_UNKNOWN.to_owned(),
     };
     Check {
         name: "disk",
@@ -260,14 +257,14 @@ fn puts_check(
         name: "puts",
         ok: true,
         found: match refused {
-            Some(reason) => format!("refused: {reason}"),
-            None if is_refused_here => "refused: this node has received SIGUSR1".to_owned(),
+            Some(reason) => format!("{CHECK_REFUSED} {reason}"),
+            None if is_refused_here => format!("{CHECK_REFUSED} this node has received SIGUSR1"),
             None if is_draining && is_serving => {
                 "accepted from connected clients until the drain ends".to_owned()
             }
-            None if is_draining && !is_open => "refused: this node is draining".to_owned(),
+            None if is_draining && !is_open => format!("{CHECK_REFUSED} this node is draining"),
             None if is_serving => "accepted".to_owned(),
-            None => UNKNOWN.to_owned(),
+            None => CHECK_UNKNOWN.to_owned(),
         },
     }
 }
@@ -282,7 +279,7 @@ fn speed_check(context: &ClusterContext, has_leader: bool) -> Check {
             Some(reason) => format!("{} is slow: {reason}", context.name()),
             None if is_alone(context) => "no peer to compare with".to_owned(),
             None if has_leader => "not slower than its peers".to_owned(),
-            None => UNKNOWN.to_owned(),
+            None => CHECK_UNKNOWN.to_owned(),
         },
     }
 }
@@ -296,13 +293,13 @@ fn commits_check(context: &ClusterContext, has_leader: bool) -> Check {
         ok: true,
         found: if wait > STALL_TIMEOUT {
             format!(
-                "stalled: entries have waited {} s for a majority to sync them",
+                "{CHECK_STALLED} entries have waited {} s for a majority to sync them",
                 wait.as_secs()
             )
         } else if has_leader {
             "not stalled".to_owned()
         } else {
-            UNKNOWN.to_owned()
+            CHECK_UNKNOWN.to_owned()
         },
     }
 }

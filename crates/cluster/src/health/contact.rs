@@ -13,7 +13,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use trellis_api::admin::RUNS_WITHOUT_SERVING;
+use trellis_api::phrases::RUNS_WITHOUT_SERVING;
 use trellis_consensus::{HeartbeatReply, time};
 use trellis_types::NodeId;
 

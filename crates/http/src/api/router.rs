@@ -134,7 +134,7 @@ async fn unknown_path(uri: Uri, headers: HeaderMap) -> Response {
 }
 
 async fn unknown_method(headers: HeaderMap) -> Response {
-    let detail = "/v1/openapi.json lists all endpoints";
+    let detail = format!("{} lists all endpoints", trellis_api::phrases::OPENAPI_PATH);
     refuse_unread(Problem::new(Code::MethodNotAllowed, detail), &headers)
 }
 

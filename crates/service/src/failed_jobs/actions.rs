@@ -133,7 +133,8 @@ fn refuse_if_all_full(full_keys: &[FullKey], selected: usize) -> Result<(), Prob
         None => format!("that of {}", first.first_id),
     };
     let detail = format!(
-        "each selected job has a key that is at per_key.max_messages, such as {key}; retry when the keys have room"
+        "each selected job has a key that is at {}, such as {key}; retry when the keys have room",
+        trellis_api::phrases::KEY_LIMIT
     );
     Err(Problem::new(Code::QueueFull, detail))
 }

@@ -38,8 +38,8 @@ pub(crate) enum MemberCommand {
         /// Member name or ID (16 hexadecimal digits).
         member: String,
         /// Remove the member even if that leaves two voters, which tolerate no failure, if it is
-        /// running but cannot be asked to drain, or if it may have the only intact copy of the
-        /// data.
+        /// running but cannot be asked to drain, if no majority of the other voters is healthy,
+        /// or if it may have the only intact copy of the data.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

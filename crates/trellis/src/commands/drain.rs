@@ -6,6 +6,7 @@ use std::{
 };
 
 use serde_json::json;
+use trellis_api::phrases::DRAIN_IS_WAITING;
 use trellis_cli::{
     admin::status::{StatusSummary, print_result},
     args::NodeArgs,
@@ -20,9 +21,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time that the node gets beyond `--wait`, to transfer leadership and close its remaining
 /// connections.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
-
-/// The start of every step in which the node waits because the majority needs it.
-const NEEDED_PREFIX: &str = "stopping this node";
 
 /// Starts a drain that may wait for up to `seconds`, and prints the node's progress until it is
 /// drained.
@@ -45,7 +43,7 @@ pub(crate) fn drain_and_wait(admin: &NodeArgs, seconds: u64) -> Result<(), Failu
         let status: StatusSummary = node.get("/v1/status")?.parse()?;
         if let Some(step) = status.drain.filter(|step| *step != last_step) {
             print(&format!("{step}\n"));
-            if step.starts_with(NEEDED_PREFIX) && !last_step.starts_with(NEEDED_PREFIX) {
+            if step.starts_with(DRAIN_IS_WAITING) && !last_step.starts_with(DRAIN_IS_WAITING) {
                 notice(
                     "to proceed anyway, run `trellis drain` without --wait, or send the node SIGTERM",
                 );
