@@ -2,6 +2,7 @@
 //! parent that runs as another user.
 
 mod memory;
+mod owner;
 mod parent;
 mod partition;
 mod resource_limits;

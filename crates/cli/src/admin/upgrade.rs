@@ -469,6 +469,15 @@ mod tests {
     }
 
     #[test]
+    fn a_drain_fails_the_check_whatever_the_tolerance_and_the_refusal_says_how_to_end_it() {
+        let mut assessment = assessment_of(&cluster(3));
+        assessment.voters[0].counts = false;
+        assessment.voters[0].reason = Some(trellis_api::phrases::DRAINING.to_owned());
+        let reason = refusal(&assessment).expect("a refusal");
+        assert!(reason.contains("restart q-0 to end its drain"), "{reason}");
+    }
+
+    #[test]
     fn a_split_brain_in_any_status_fails_the_check() {
         let mut statuses = [cluster(3), cluster(3)];
         let mut assessment = assessment_of(&statuses[0]);
