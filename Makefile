@@ -239,6 +239,8 @@ app-check:
 
 recipe-check:
 	@$(INSTALL) frameworks
+	@. tests/scripts/cache.sh; for script in tests/clients/php/overrides/*.php; do \
+		"$$BUILD_CACHE/frameworks/bin/php" $$script || exit 1; done
 	@$(CARGO) test --package trellis-tests --test e2e -- --nocapture --test-threads 1 compat::examples::recipes::
 
 api-check:
