@@ -158,6 +158,11 @@ fn members_with_quorum(cluster: &Client) -> Result<Vec<MemberStatus>, Failure> {
 
 /// The names of the unreachable voters, if the others are not a majority.
 fn missing_for_quorum(members: &[MemberStatus]) -> Option<String> {
+    // A drained voter is absent but still votes, so a leader may have a quorum without a majority
+    // being present.
+    if members.iter().any(|member| member.leader) {
+        return None;
+    }
     let voters = members.iter().filter(|member| member.voter);
     let (present, absent): (Vec<_>, Vec<_>) = voters.partition(|voter| voter.present);
     let mut names: Vec<&str> = absent.iter().map(|voter| voter.name.as_str()).collect();

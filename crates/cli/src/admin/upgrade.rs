@@ -329,7 +329,9 @@ fn check_replicas(
     let majority = status.voters().count() / 2 + 1;
     // A recovery must be able to stop a cluster that has lost its quorum. An unknown verdict does
     // not prove that loss, because every election causes one.
-    let has_quorum = status.voters().filter(|voter| voter.present).count() >= majority;
+    let present = status.voters().filter(|voter| voter.present).count();
+    // A drained voter is absent but still votes, so a leader may have a quorum without that count.
+    let has_quorum = present >= majority || status.voters().any(|voter| voter.leader);
     if !has_quorum || (remaining >= majority && assessment.failure_tolerance.is_some()) {
         return Ok(Some(format!(
             "{change}, which remain members until `trellis scale` removes them"

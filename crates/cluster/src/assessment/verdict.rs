@@ -129,7 +129,10 @@ pub(crate) fn check_removal_leaves_majority(
     // Just after an election, a healthy voter may not count because it has not reported yet. The
     // tolerance is then unknown.
     let is_known = assessment.failure_tolerance.is_some();
-    let is_bad = |voter: &VoterVerdict| !voter.counts && (is_known || voter.may_stop);
+    // A voter that only drains still votes. The removal itself begins with a drain.
+    let is_bad = |voter: &VoterVerdict| {
+        !voter.counts && !voter.is_draining() && (is_known || voter.may_stop)
+    };
     if counting > others.voters.len() / 2 || assessment.voter(*id).is_some_and(is_bad) {
         return Ok(());
     }
@@ -246,6 +249,8 @@ mod tests {
             ("HHIIL", true),
             ("HHIUL", true),
             ("HHIIU", false),
+            ("HHIID", false),
+            ("HHHID", true),
             ("HH", true),
             ("IH", false),
             ("IL", false),

@@ -7,7 +7,7 @@
 //! lists the other. See ADR 0038.
 
 use futures::future::join_all;
-use trellis_rpc::pb;
+use trellis_rpc::{Reachability, pb};
 use trellis_types::{NodeId, manual_link};
 
 use super::{ancestry::Ancestry, replacement::record_fork};
@@ -54,13 +54,14 @@ pub(crate) async fn check_first_start(context: &ClusterContext) -> Result<(), He
     }
 }
 
-/// Probes `address`. Fails if a process may be running there, but does not say which node it is.
+/// Probes `address`. Fails if it accepts connections, but does not say which node it is.
 async fn identify(context: &ClusterContext, address: &str) -> Result<(), String> {
     let Err(error) = probe(context, address).await else {
         return Ok(());
     };
     let failure = classify_failed_hello(&context.peers, address, error).await;
-    if failure.reachability.may_be_running() {
+    // A local rule that fences off the old machines must not keep the node from ever starting.
+    if failure.reachability == Reachability::Connected {
         return Err(format!("{address} {}", failure.reason));
     }
     Ok(())

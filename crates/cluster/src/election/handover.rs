@@ -24,6 +24,10 @@ use crate::{
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long a damaged leader waits after a failed transfer. It serves normally, and each attempt
+/// pauses all writes.
+const DAMAGED_RETRY_DELAY: Duration = Duration::from_secs(10);
+
 /// How many times a leader that is about to stop tries to transfer leadership. A new leader needs a
 /// moment to learn which voters are reachable.
 const STOP_ATTEMPTS: usize = 10;
@@ -52,6 +56,11 @@ pub(crate) async fn hand_over_while_faulty(context: Arc<ClusterContext>, consens
         let Some((fault, successor)) = context.reason_to_hand_over() else {
             continue;
         };
+        let failed_at = *context.handover.failed_at.lock();
+        let has_failed_recently = failed_at.is_some_and(|at| time::since(at) < DAMAGED_RETRY_DELAY);
+        if fault == Fault::Damaged && has_failed_recently {
+            continue;
+        }
         // Each fault has its own warning, so waiting for a successor is not logged.
         if let Err(Obstacle::TransferFailed(error)) =
             hand_over(&context, &consensus, fault, successor).await

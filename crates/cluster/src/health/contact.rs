@@ -1,4 +1,4 @@
-//! The only place that judges whether a member is there.
+//! Judges whether a member is there.
 //!
 //! There are three questions, and a member can pass one and fail the next:
 //!
@@ -10,6 +10,10 @@
 //!
 //! The status, the assessment and membership changes all read these answers. A caller that cannot
 //! accept evidence from a moment ago uses [`greet`](super::greetings::greet).
+//!
+//! The pings belong to the data plane, which also suspends a node that does not answer them
+//! (`leader/liveness.rs` in `node`). Whether a follower has lost its leader is decided in
+//! `election`.
 
 use std::{collections::BTreeMap, time::Duration};
 
