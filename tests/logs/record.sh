@@ -17,7 +17,7 @@ cd "$work"
 
 # Of rpc, build only the codec. It was called `queue` before level 4.
 sed -i -e 's|^members = .*|members = ["crates/*"]|' -e '/^\[profile/,$d' Cargo.toml
-sed -i -E '/^(futures|http|hyper|parking|tokio|tonic\.|tonic-prost\.|tower|tracing|trellis-tls)/d' crates/rpc/Cargo.toml
+sed -i -E '/^(futures|http|hyper|parking|tokio|tonic\.|tonic-prost\.|tower|tracing|trellis-limits|trellis-tls)/d' crates/rpc/Cargo.toml
 sed -i 's/::configure()/&.build_client(false).build_server(false)/' crates/rpc/build.rs
 codec=codec
 [ "$level" -ge 4 ] || codec=queue

@@ -9,7 +9,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use trellis_service::{ClientOrigin, PortKind};
+use trellis_limits::PortKind;
+use trellis_service::ClientOrigin;
 use trellis_tls::{CertificateHolder, ClientCertificate, ClientStream, HandshakePool};
 
 use crate::{

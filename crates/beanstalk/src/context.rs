@@ -12,8 +12,9 @@ use tokio::{
     time::sleep,
 };
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
-use trellis_node::{Budget, ClientLog, SessionReply};
-use trellis_tls::{HandshakePool, RateLimitedLog};
+use trellis_limits::{Budget, ClientLog};
+use trellis_node::SessionReply;
+use trellis_tls::HandshakePool;
 use trellis_types::limits;
 use trellis_wire::beanstalk::proxy::GUARANTEED_WATCHES;
 
@@ -85,9 +86,9 @@ pub(crate) struct FrontendContext {
     /// Counts error replies, for metrics.
     pub errors: Arc<ErrorReplies>,
     /// Logs refused connections.
-    pub refusal_log: RateLimitedLog,
+    pub refusal_log: ClientLog,
     /// Logs connections that were closed to free memory.
-    pub eviction_log: RateLimitedLog,
+    pub eviction_log: ClientLog,
     /// Lists every expired certificate, because those that were issued together expire together.
     pub expiry_log: ClientLog,
 }
@@ -114,8 +115,8 @@ impl FrontendContext {
             fetch_permits: Semaphore::new(CONCURRENT_FETCHES_MAX),
             discard_turns: Semaphore::new(DISCARDS_PER_ROUND),
             errors: Arc::default(),
-            refusal_log: RateLimitedLog::new("refusing connections"),
-            eviction_log: RateLimitedLog::new("closing connections"),
+            refusal_log: ClientLog::new("refusing connections"),
+            eviction_log: ClientLog::new("closing connections"),
             expiry_log: ClientLog::new("closing connections"),
         }
     }

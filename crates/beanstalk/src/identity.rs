@@ -12,9 +12,9 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use trellis_limits::ClientLog;
 use trellis_node::ClientRights;
 use trellis_service::{ClientAccess, ClientOrigin, ListedClient};
-use trellis_tls::RateLimitedLog;
 
 use crate::allowance::{Allowance, AllowancePool};
 
@@ -27,18 +27,17 @@ pub struct Clients {
     watches: Arc<AllowancePool>,
     /// The keys are names from the access file. All clients without an entry have the empty name.
     usage: Mutex<BTreeMap<String, Arc<Usage>>>,
+    refusal_log: ClientLog,
+    watch_log: ClientLog,
 }
 
-/// What one client holds on this node. It has its own logs, so that it cannot hide the refusals of
-/// other clients.
+/// What one client holds on this node.
 struct Usage {
     /// Numbers the clients from 1.
     number: usize,
     connections: AtomicUsize,
     refused_connections: AtomicU64,
     watches: Arc<AllowancePool>,
-    refusal_log: RateLimitedLog,
-    watch_log: RateLimitedLog,
 }
 
 /// Whether a client had room for a new connection.
@@ -68,6 +67,8 @@ impl Clients {
             connections_max,
             watches,
             usage: Mutex::default(),
+            refusal_log: ClientLog::new("refusing connections"),
+            watch_log: ClientLog::for_commands("refusing beanstalkd commands"),
         })
     }
 
@@ -130,8 +131,6 @@ impl Clients {
                 connections: AtomicUsize::new(0),
                 refused_connections: AtomicU64::new(0),
                 watches: self.watches.empty_copy(),
-                refusal_log: RateLimitedLog::new("refusing connections"),
-                watch_log: RateLimitedLog::for_commands("refusing beanstalkd commands"),
             })
         }))
     }
@@ -179,11 +178,14 @@ impl Identity {
             "its share of the connections; connections_max in its entry overrides the share"
         };
         let state = self.state.lock();
-        let usage = &state.usage;
-        usage.refused_connections.fetch_add(1, Ordering::Relaxed);
-        usage
-            .refusal_log
-            .record(&format_args!("{} has reached {limit}", state.rights));
+        state
+            .usage
+            .refused_connections
+            .fetch_add(1, Ordering::Relaxed);
+        self.clients.refusal_log.record_for(
+            &state.rights.name,
+            &format_args!("{} has reached {limit}", state.rights),
+        );
     }
 
     /// Records whether a proxy is restoring the tubes of a session that already exists.
@@ -206,10 +208,10 @@ impl Identity {
             (true, false) => "this node's limit on watches",
             (false, _) => "its share of this node's watches",
         };
-        state
-            .usage
-            .watch_log
-            .record(&format_args!("{} has reached {limit}", state.rights));
+        self.clients.watch_log.record_for(
+            &state.rights.name,
+            &format_args!("{} has reached {limit}", state.rights),
+        );
         false
     }
 

@@ -12,7 +12,7 @@ use std::{
 
 use socket2::{Domain, Protocol, SockAddr, Type};
 use tokio::net::{TcpListener, UnixListener};
-use trellis_tls::SocketLimits;
+use trellis_limits::SocketLimits;
 
 use crate::socket::Socket;
 

@@ -37,8 +37,9 @@ use tokio::{
     sync::Semaphore,
     time::{Instant, sleep},
 };
-use trellis_service::{AccessControl, Endpoints, Overload, PortKind, SEND_TIMEOUT};
-use trellis_tls::{ServerStream, ServerTls, SocketLimits};
+use trellis_limits::{PortKind, SocketLimits};
+use trellis_service::{AccessControl, Endpoints, Overload, SEND_TIMEOUT};
+use trellis_tls::{ServerStream, ServerTls};
 
 use crate::{
     connection_table::{Activity, ConnectionTable, Place, sockets_max},

@@ -9,7 +9,8 @@ use axum::{
 };
 use prometheus_client::{encoding::text::encode, registry::Registry};
 use serde_json::json;
-use trellis_service::{AccessControl, PortKind};
+use trellis_limits::PortKind;
+use trellis_service::AccessControl;
 
 use crate::{
     admin::scrape::OPENMETRICS,

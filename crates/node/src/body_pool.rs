@@ -11,11 +11,11 @@ use tokio::{
     sync::{Mutex, Notify},
     time::sleep,
 };
-use trellis_tls::RateLimitedLog;
+use trellis_limits::{Budget, ClientLog, Permit};
 use trellis_types::{GroupId, limits};
 use trellis_wire::beanstalk::ProtocolError;
 
-use crate::{Budget, NodeMetrics, NodeSettings, Permit};
+use crate::{NodeMetrics, NodeSettings};
 
 /// How often memory is measured while bodies wait.
 const SHORTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -75,7 +75,7 @@ pub struct BodyPool {
     shortage: Notify,
     /// Indexed by [`BodyRefusal`].
     refusals: [Counter; 3],
-    log: RateLimitedLog,
+    log: ClientLog,
 }
 
 impl BodyPool {
@@ -92,7 +92,7 @@ impl BodyPool {
             refusals: ["timeout", "low_memory", "too_large"].map(|reason| {
                 Counter::clone(&metrics.bodies_refused.get_or_create(&[("reason", reason)]))
             }),
-            log: RateLimitedLog::for_commands("refusing puts and requests"),
+            log: ClientLog::for_commands("refusing puts and requests"),
         }
     }
 

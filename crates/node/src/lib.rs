@@ -16,13 +16,9 @@
 
 mod body_pool;
 mod boot;
-mod budget;
-mod census;
-mod client_log;
 mod clock;
 mod concurrency;
 mod context;
-mod counters;
 mod data_plane;
 mod drain_policy;
 mod environment;
@@ -33,38 +29,28 @@ mod leader;
 mod managed;
 mod metrics;
 mod node;
-mod pace;
 mod peer_calls;
 mod peer_service;
-mod pull_workers;
-mod queue_metrics;
 mod refusals;
-mod refused_reports;
 mod reply;
 mod reply_queue;
 mod request;
 mod rights;
 mod router;
-mod server_stats;
 mod serving_state;
 mod session;
 mod session_handle;
 mod settings;
 mod spare_capacity;
+mod stats;
 mod tasks;
 mod throttle;
-mod totals;
-mod tube_series;
 mod tube_shares;
 mod worker;
 
 pub use body_pool::{BodyPool, BodyRefusal, MemoryProbe, PutTarget};
 pub use boot::{BootParts, boot, boot_with};
-pub use budget::{Budget, Permit};
-pub use census::{TubeWorkers, WORKER_GAP, WorkerCensus};
-pub use client_log::ClientLog;
 pub use clock::{ClockReading, ClusterClock};
-pub use counters::Counters;
 pub use data_plane::{
     DataPlane, DataPlaneParts, DrainGuard, LeaderCommandError, ProxyStatus, SubmitError,
 };
@@ -76,25 +62,28 @@ pub use history::{IndexTerm, MessageHistory, RecordId, StoredRecord};
 pub use managed::{CommandError, ManagedCommand, PauseTube, PullOutcome, PutJob, load_body};
 pub use metrics::NodeMetrics;
 pub use node::Node;
-pub use pace::Pace;
 pub use peer_calls::PeerCalls;
-pub use queue_metrics::{BUCKET_BOUNDS_MS, Histogram, QueueMetrics, Times};
 pub use reply::{DeliveredMessage, ResumedSession, SessionReply, TubeStats};
 pub use reply_queue::{CloseReason, ReplySink};
 pub use request::{RoutedRequest, SessionRequest, TubeRefChange, WriteTag};
 pub use rights::ClientRights;
-pub use server_stats::ServerStats;
 pub use serving_state::ServingState;
 pub use session::OpenSessionError;
 pub use session_handle::{Session, SessionJobs};
 pub use settings::{KeepReservations, NodeSettings, ReadConsistency};
+pub use stats::{
+    census::{TubeWorkers, WORKER_GAP, WorkerCensus},
+    counters::Counters,
+    queue_metrics::{BUCKET_BOUNDS_MS, Histogram, QueueMetrics, Times},
+    server_stats::ServerStats,
+    tube_series::{TubeSeries, TubeStep},
+};
 pub use tasks::{apply::DataPlaneObserver, unused_tubes::UnusedTubes};
 pub use trellis_consensus::{PinnedBody, blocking, time};
 pub use trellis_rpc::pb::{
     ForwardedCaller, ForwardedChunk, ForwardedRequest, GrantedLeases, HttpHeader, WorkerDownstream,
     WorkerUpstream,
 };
-pub use tube_series::{TubeSeries, TubeStep};
 pub use tube_shares::{
     ShareExhausted, TubeKind,
     storage::{StorageClaim, StorageShareExhausted},

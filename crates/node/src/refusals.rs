@@ -4,12 +4,11 @@
 use std::{sync::LazyLock, time::Duration};
 
 use trellis_api::tokens::Access;
+use trellis_limits::ClientLog;
 use trellis_queue::Feature;
 use trellis_types::TubeName;
 
-use crate::{
-    client_log::ClientLog, metrics::NodeMetrics, rights::ClientRights, tube_shares::ShareExhausted,
-};
+use crate::{metrics::NodeMetrics, rights::ClientRights, tube_shares::ShareExhausted};
 
 /// The delay before refusing a command that clients retry at once, such as a reserve.
 pub(crate) const REFUSAL_DELAY: Duration = Duration::from_secs(1);
@@ -28,20 +27,20 @@ pub(crate) fn report(
     let permission = access.name();
     count(metrics, client, permission);
     if has_level {
-        LOG.record(
+        LOG.record_for(
             &client.name,
             &format_args!("{client} lacks the permission {permission}:{tube}"),
         );
     } else {
         let level = Feature::ClientRights.level();
-        LOG.record(&client.name, &format_args!("{client} has no rights, because listen_auth needs feature level {level}: finish this shard's upgrade"));
+        LOG.record_for(&client.name, &format_args!("{client} has no rights, because listen_auth needs feature level {level}: finish this shard's upgrade"));
     }
 }
 
 /// Logs and counts a watched tube from which the client may not reserve. No reply tells the client.
 pub(crate) fn report_skipped(metrics: &NodeMetrics, client: &ClientRights, tube: &TubeName) {
     count(metrics, client, Access::Consume.name());
-    LOG.record(
+    LOG.record_for(
         &client.name,
         &format_args!("{client} lacks the permission consume:{tube} for a watched tube"),
     );
@@ -57,14 +56,14 @@ fn count(metrics: &NodeMetrics, client: &ClientRights, permission: &str) {
 }
 
 pub(crate) fn report_share(client: &ClientRights, error: ShareExhausted) {
-    LOG.record(
+    LOG.record_for(
         &client.name,
         &format_args!("{client} cannot create a tube: {error}"),
     );
 }
 
 pub(crate) fn report_ended_session(client: &ClientRights) {
-    LOG.record(&client.name, &format_args!(
+    LOG.record_for(&client.name, &format_args!(
         "another shard ended the session of {client} without a reply; if its release lacks listen_auth, upgrade it"
     ));
 }

@@ -5,7 +5,8 @@ use std::{io, sync::OnceLock, time::Duration};
 use futures::future::BoxFuture;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use trellis_beanstalk::Socket;
-use trellis_tls::{ClientTls, RateLimitedLog};
+use trellis_limits::ClientLog;
+use trellis_tls::ClientTls;
 
 use crate::{
     NodeAddress, ProxyMetrics,
@@ -47,10 +48,10 @@ pub(crate) struct ProxyContext {
     /// Canceled when the clients have finished their jobs after that.
     pub(crate) closing: CancellationToken,
     pub(crate) handover: OnceLock<Handover>,
-    pub(crate) refusal_log: RateLimitedLog,
-    pub(crate) move_log: RateLimitedLog,
-    pub(crate) failure_log: RateLimitedLog,
-    pub(crate) relay_log: RateLimitedLog,
+    pub(crate) refusal_log: ClientLog,
+    pub(crate) move_log: ClientLog,
+    pub(crate) failure_log: ClientLog,
+    pub(crate) relay_log: ClientLog,
 }
 
 impl ProxyContext {
@@ -67,10 +68,10 @@ impl ProxyContext {
             workers: TaskTracker::new(),
             closing: CancellationToken::new(),
             handover: OnceLock::new(),
-            refusal_log: RateLimitedLog::new("refusing connections"),
-            move_log: RateLimitedLog::new("moved sessions to another node"),
-            failure_log: RateLimitedLog::new("closing connections whose session cannot continue"),
-            relay_log: RateLimitedLog::new("relaying connections without failover"),
+            refusal_log: ClientLog::new("refusing connections"),
+            move_log: ClientLog::new("moved sessions to another node").with_one_reason(),
+            failure_log: ClientLog::new("closing connections whose session cannot continue"),
+            relay_log: ClientLog::new("relaying connections without failover"),
         }
     }
 }

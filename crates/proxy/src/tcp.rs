@@ -7,7 +7,8 @@ use tokio::{
     net::{TcpStream, lookup_host},
     time::{sleep, timeout},
 };
-use trellis_tls::{ClientTls, RateLimitedLog};
+use trellis_limits::ClientLog;
+use trellis_tls::ClientTls;
 
 use crate::{Connector, NodeAddress, NodeStream, Proxy};
 
@@ -76,7 +77,7 @@ pub fn tcp_connector(tls: Option<ClientTls>) -> Connector {
 /// resolved keeps its last addresses. `tls_name` replaces the host name as the name to verify.
 /// Never returns.
 pub async fn follow_dns(proxy: &Proxy, targets: &[Target], tls_name: Option<&str>) {
-    let log = &RateLimitedLog::new("cannot resolve a name in --to");
+    let log = &ClientLog::new("cannot resolve a name in --to");
     let addresses = &parking_lot::Mutex::new(vec![Vec::new(); targets.len()]);
     // Each name has its own loop, so that a slow lookup delays no other.
     let follow = async |(index, target): (usize, &Target)| {

@@ -20,7 +20,8 @@ use tokio::{
     time::timeout,
 };
 use tonic::transport::server::{Connected, TcpIncoming};
-use trellis_tls::{Duplex, RateLimitedLog, TlsMode};
+use trellis_limits::ClientLog;
+use trellis_tls::{Duplex, TlsMode};
 use trellis_types::AllowList;
 
 use crate::dns::DnsCache;
@@ -103,7 +104,7 @@ impl TcpNetwork {
         let allow = self.allow.clone();
         let listener = TcpListener::bind(address).await?;
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-        let refusal_log = RateLimitedLog::new("refusing connections to the peer port");
+        let refusal_log = ClientLog::new("refusing connections to the peer port");
         let incoming = incoming.filter(move |stream| {
             let allowed = stream
                 .as_ref()
@@ -135,7 +136,7 @@ impl Network for TcpNetwork {
 }
 
 /// Whether the allow list includes the remote address of `stream`. Logs the address if it does not.
-fn is_allowed(allow: &AllowList, stream: &TcpStream, refusal_log: &RateLimitedLog) -> bool {
+fn is_allowed(allow: &AllowList, stream: &TcpStream, refusal_log: &ClientLog) -> bool {
     // A socket without a peer address has already been disconnected.
     let address = stream.peer_addr().map(|address| address.ip());
     let allowed = address.as_ref().is_ok_and(|address| allow.allows(*address));

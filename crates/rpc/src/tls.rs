@@ -14,7 +14,8 @@ use tokio::{
     time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use trellis_tls::{HandshakeError, PeerTls, RateLimitedLog, TlsMode, starts_with_tls};
+use trellis_limits::ClientLog;
+use trellis_tls::{HandshakeError, PeerTls, TlsMode, starts_with_tls};
 
 use crate::{Incoming, Network, PeerStream, TcpNetwork, TlsStatus};
 
@@ -40,10 +41,10 @@ struct Inner {
     required: bool,
     /// See [`TlsStatus::fallback_reasons`].
     fallback_reasons: Mutex<BTreeMap<String, String>>,
-    outgoing_log: RateLimitedLog,
+    outgoing_log: ClientLog,
     /// A separate log, because the frequent retries of outgoing connections would hide the rarer
     /// incoming refusals.
-    incoming_log: RateLimitedLog,
+    incoming_log: ClientLog,
 }
 
 impl TlsNetwork {
@@ -55,12 +56,12 @@ impl TlsNetwork {
             tls,
             required,
             fallback_reasons: Mutex::default(),
-            outgoing_log: RateLimitedLog::new(if required {
+            outgoing_log: ClientLog::new(if required {
                 "cannot connect to peers with TLS"
             } else {
                 "peer connections are not using TLS"
             }),
-            incoming_log: RateLimitedLog::new("refusing peer connections"),
+            incoming_log: ClientLog::new("refusing peer connections"),
         }))
     }
 }

@@ -1,7 +1,7 @@
 //! Limits on the memory and connections that clients can occupy, in proportion to the node's memory
 //! (ADR 0018).
 
-pub use trellis_node::{Budget, Permit};
+pub use trellis_limits::{Budget, Permit};
 use trellis_types::limits;
 pub use trellis_types::limits::UNBUDGETED_BYTES;
 

@@ -12,7 +12,6 @@ mod auth;
 mod budget;
 mod calendar;
 mod context;
-mod descriptors;
 mod dispatch;
 mod error;
 mod failed_jobs;
@@ -45,7 +44,6 @@ pub use auth::{
 };
 pub use budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES};
 pub use calendar::Calendar;
-pub use descriptors::{PortKind, descriptor_shortage};
 pub use error::command_problem;
 pub use failed_jobs::review::review_failed_jobs;
 pub use idempotency::hash;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use trellis_api::{Code, Problem};
-use trellis_node::ClientLog;
+use trellis_limits::ClientLog;
 
 static COUNTS: [AtomicU64; Overload::ALL.len()] =
     [const { AtomicU64::new(0) }; Overload::ALL.len()];
@@ -83,7 +83,7 @@ impl Overload {
         };
         COUNTS[self as usize].fetch_add(1, Ordering::Relaxed);
         // The number of owners is unbounded, so they share one line, which lists each of them.
-        LOG.record("", &format_args!("{owner}: {reason}"));
+        LOG.record(&format_args!("{owner}: {reason}"));
         Problem::new(
             Code::NotServing,
             format!("{OVERLOADED} ({reason}): retry later or on another node"),

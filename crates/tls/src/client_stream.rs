@@ -13,8 +13,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
     net::TcpStream,
 };
-
-use crate::socket_limits::{Share, SocketLimits};
+use trellis_limits::{SocketLimits, SocketShare};
 
 /// A read of this size makes a connection busy. It is less than one full packet.
 const BUSY_READ_BYTES: usize = 1024;
@@ -30,12 +29,12 @@ const SEGMENT_BYTES_MIN: usize = 512;
 #[derive(Debug)]
 pub struct ClientStream {
     tcp: TcpStream,
-    share: Option<Share>,
+    share: Option<SocketShare>,
 }
 
 impl From<TcpStream> for ClientStream {
     fn from(tcp: TcpStream) -> Self {
-        let share = SocketLimits::installed().map(|limits| Share::new(limits, &tcp));
+        let share = SocketLimits::installed().map(|limits| SocketShare::new(limits, &tcp));
         Self { tcp, share }
     }
 }
@@ -190,7 +189,7 @@ mod tests {
         limits.limit_listener(&listener);
         let client = TcpStream::connect(listener.local_addr().expect("bound")).await;
         let (tcp, _) = listener.accept().await.expect("a client");
-        let share = Some(Share::new(limits, &tcp));
+        let share = Some(SocketShare::new(limits, &tcp));
         (client.expect("it listens"), ClientStream { tcp, share })
     }
 

@@ -8,24 +8,23 @@ use rustls::{
     pki_types::{CertificateDer, UnixTime},
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
+use trellis_limits::ClientLog;
 
-use crate::{RateLimitedLog, certificates::describe, sha256};
-
-/// Certificates are spread over this many logs, so that one client's retries rarely hide another's.
-/// A log for each name would be unbounded, because anyone can make up a certificate.
-const LOGS: usize = 16;
+use crate::certificates::describe;
 
 /// Leaves every decision to another verifier.
 #[derive(Debug)]
 pub(crate) struct LoggingVerifier {
     inner: Arc<dyn ClientCertVerifier>,
-    logs: [RateLimitedLog; LOGS],
+    /// All certificates share one rate limit, because anyone can make up a name. A line lists
+    /// distinct reasons, so one client's retries do not hide another's.
+    log: ClientLog,
 }
 
 impl LoggingVerifier {
     pub(crate) fn new(inner: Arc<dyn ClientCertVerifier>) -> Arc<Self> {
-        let logs = std::array::from_fn(|_| RateLimitedLog::new("refusing client certificates"));
-        Arc::new(Self { inner, logs })
+        let log = ClientLog::new("refusing client certificates");
+        Arc::new(Self { inner, log })
     }
 
     fn log(&self, der: &CertificateDer<'_>, error: &Error) {
@@ -35,7 +34,7 @@ impl LoggingVerifier {
             ) => format!("{} lacks the usage clientAuth", describe::summary(der)),
             _ => describe::rejection_reason(der, error),
         };
-        self.logs[usize::from(sha256(der.as_ref())[0]) % LOGS].record(&reason);
+        self.log.record(&reason);
     }
 }
 

@@ -1,5 +1,5 @@
-//! Layer 1: TLS, certificates, reloading of files while a node runs, the cryptography for tokens,
-//! and the limits on clients' socket buffers.
+//! Layer 1: TLS, certificates, reloading of files while a node runs, and the cryptography for
+//! tokens.
 //!
 //! This is the only crate of the server that depends directly on rustls or *ring*, so changing the
 //! cryptography provider affects no other.
@@ -11,7 +11,6 @@ mod client_stream;
 mod client_verifier;
 mod handshake;
 mod handshake_pool;
-mod limited_log;
 mod metrics;
 mod outgoing;
 mod peers;
@@ -21,7 +20,6 @@ mod secret;
 mod self_signed;
 mod server;
 mod socket;
-mod socket_limits;
 mod stream;
 mod validity;
 
@@ -32,7 +30,6 @@ pub use client::{ClientTls, connect_blocking, handshake_failure};
 pub use client_certificate::ClientCertificate;
 pub use client_stream::ClientStream;
 pub use handshake_pool::HandshakePool;
-pub use limited_log::{RateLimitedLog, sanitize};
 pub use metrics::{PortMetrics, PortMonitor};
 pub use outgoing::{outgoing, outgoing_without_roots};
 pub use peers::{HandshakeError, PeerTls};
@@ -42,6 +39,5 @@ pub use rustls::ClientConfig;
 pub use secret::{constant_time_eq, hmac_sha256, sha256};
 pub use server::{ClientCertificates, ServerTls, starts_with_tls};
 pub use socket::TlsSocket;
-pub use socket_limits::SocketLimits;
 pub use stream::{Duplex, ServerStream, TlsMode};
 pub use validity::HandshakeValidity;

@@ -17,9 +17,10 @@ use tokio::{
     net::TcpStream,
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use trellis_limits::ClientLog;
 
 use crate::{
-    HandshakeValidity, PortMonitor, RateLimitedLog, Reloadable,
+    HandshakeValidity, PortMonitor, Reloadable,
     certificates::{
         self, crypto_provider, describe,
         lifetime::{Lifetime, unix_now},
@@ -43,7 +44,7 @@ pub enum ClientCertificates {
 pub struct ServerTls {
     material: Reloadable<ServerTlsMaterial>,
     monitor: PortMonitor,
-    failure_log: Arc<RateLimitedLog>,
+    failure_log: Arc<ClientLog>,
 }
 
 /// The rustls configuration that was built from the TLS directory, and the earliest expiry of its
@@ -87,7 +88,7 @@ impl ServerTls {
         Ok(Self {
             material,
             monitor,
-            failure_log: Arc::new(RateLimitedLog::new(
+            failure_log: Arc::new(ClientLog::new(
                 "refusing clients whose TLS handshake failed",
             )),
         })
@@ -99,7 +100,7 @@ impl ServerTls {
     }
 
     /// Returns the log in which callers record failed handshakes.
-    pub fn failure_log(&self) -> &RateLimitedLog {
+    pub fn failure_log(&self) -> &ClientLog {
         &self.failure_log
     }
 

@@ -6,13 +6,11 @@
 // These macros panic if a write fails. Use the functions of `trellis_cli::output` instead.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-mod advice;
 mod args;
 mod commands;
 mod config;
 mod memory;
-mod peers;
-mod rebuild_guard;
+mod recovery;
 #[cfg(test)]
 mod reference;
 mod serve;

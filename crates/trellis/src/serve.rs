@@ -24,7 +24,6 @@ pub(crate) mod socket_store;
 mod startup;
 pub(crate) mod storage;
 pub(crate) mod systemd;
-pub(crate) mod verification;
 
 use std::{io, net::TcpListener, sync::Arc};
 

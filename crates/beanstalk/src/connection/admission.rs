@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use trellis_node::{BodyPool, BodyRefusal, Pace, Permit, PutTarget};
+use trellis_limits::{Pace, Permit};
+use trellis_node::{BodyPool, BodyRefusal, PutTarget};
 use trellis_types::{Seconds, limits::UNBUDGETED_BYTES};
 use trellis_wire::beanstalk::{DecodeStep, Decoder, Request};
 

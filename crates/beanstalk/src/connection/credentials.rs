@@ -25,7 +25,7 @@ pub(super) async fn follow(
             Some(certificate) => {
                 Box::pin(certificate.expired()).await;
                 let reason = format_args!("{certificate} has expired");
-                context.expiry_log.record("", &reason);
+                context.expiry_log.record(&reason);
             }
             None => pending().await,
         }

@@ -3,7 +3,8 @@
 use std::{io, time::Duration};
 
 use bytes::BytesMut;
-use trellis_node::{Permit, SessionReply, blocking};
+use trellis_limits::Permit;
+use trellis_node::{SessionReply, blocking};
 use trellis_types::limits;
 use trellis_wire::beanstalk::Reply;
 

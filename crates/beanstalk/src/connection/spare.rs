@@ -8,8 +8,8 @@ use std::{io, sync::Arc, time::Duration};
 use bytes::BytesMut;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use trellis_limits::descriptor_shortage;
 use trellis_node::ProxyStatus;
-use trellis_service::descriptor_shortage;
 use trellis_wire::beanstalk::proxy::{Notice, SPARE_TIMEOUT_MS};
 
 use super::{

@@ -13,7 +13,8 @@ use std::{
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::time::Instant;
-use trellis_node::{Budget, Permit, SessionReply};
+use trellis_limits::{Budget, Permit};
+use trellis_node::SessionReply;
 use trellis_types::limits;
 use trellis_wire::beanstalk::{Reply, proxy::Notice};
 

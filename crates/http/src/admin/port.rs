@@ -15,7 +15,8 @@ use axum::{
     response::Response,
     routing::{delete, get, post},
 };
-use trellis_service::{AccessControl, Budget, Overload, PortKind};
+use trellis_limits::PortKind;
+use trellis_service::{AccessControl, Budget, Overload};
 use trellis_tls::ServerTls;
 
 use super::{

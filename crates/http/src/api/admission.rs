@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use tokio::time::{Instant, timeout_at};
 use trellis_api::{Code, Problem, RawResponse};
-use trellis_node::Pace;
+use trellis_limits::Pace;
 use trellis_service::{Authenticator, Caller, LocalQueues, Overload, Permit, UNBUDGETED_BYTES};
 
 use super::{read_budget::ReadBudget, settings::ApiSettings};

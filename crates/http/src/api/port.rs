@@ -7,8 +7,9 @@ use std::{
 };
 
 use axum::Router;
+use trellis_limits::PortKind;
 use trellis_node::Node;
-use trellis_service::{AccessControl, PortKind};
+use trellis_service::AccessControl;
 use trellis_tls::ServerTls;
 
 use super::{router::router, settings::ApiSettings};

@@ -12,7 +12,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     time::{Instant, timeout, timeout_at},
 };
-use trellis_node::Pace;
+use trellis_limits::Pace;
 use trellis_service::{Budget, Overload, Permit, SEND_TIMEOUT};
 use tungstenite::protocol::frame::{
     FrameHeader,

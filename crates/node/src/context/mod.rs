@@ -35,15 +35,15 @@ use self::read_queue::ReadQueue;
 use crate::{
     BodyPool, CloseReason, ClusterClock, NodeMetrics, NodeSettings, PeerCalls, QueueMetrics,
     ServingState, WallClock,
-    census::WorkerCensus,
     drain_policy::ClientDrain,
     groups::state::ShardingState,
     incidents::{IncidentReport, Incidents},
     leader::LeaderHandle,
-    pull_workers::RecentPulls,
-    refused_reports::RefusedReports,
     session::{Effects, PendingRead, Phase, ReadQuery, SessionTable},
-    totals::TotalsTable,
+    stats::{
+        census::WorkerCensus, pull_workers::RecentPulls, refused_reports::RefusedReports,
+        totals::TotalsTable,
+    },
     tube_shares::{TubeShares, storage::StorageShares},
 };
 
@@ -75,7 +75,7 @@ pub(crate) struct NodeContext {
     pub(crate) discards: Mutex<discards::DiscardLog>,
     pub(crate) queue_metrics: Mutex<QueueMetrics>,
     /// It may be locked while the state machine is.
-    pub(crate) tube_series: Mutex<crate::tube_series::TubeSeries>,
+    pub(crate) tube_series: Mutex<crate::stats::tube_series::TubeSeries>,
     pub(crate) tube_shares: TubeShares,
     pub(crate) storage_shares: Arc<StorageShares>,
     /// Empty until `DataPlane::start`.

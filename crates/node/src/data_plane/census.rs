@@ -9,8 +9,7 @@ use trellis_types::{JobId, SessionId, TubeName};
 
 use super::DataPlane;
 use crate::{
-    census::WorkerCensus,
-    pull_workers::PullWorkers,
+    stats::{census::WorkerCensus, pull_workers::PullWorkers},
     tasks::stats::{SHARE_TIMEOUT, query_members},
 };
 

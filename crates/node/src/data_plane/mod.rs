@@ -289,7 +289,10 @@ impl DataPlane {
     }
 
     /// Reads this node's samples of the tubes. `read` must be quick, because it can block `apply`.
-    pub fn tube_series<R>(&self, read: impl FnOnce(&crate::tube_series::TubeSeries) -> R) -> R {
+    pub fn tube_series<R>(
+        &self,
+        read: impl FnOnce(&crate::stats::tube_series::TubeSeries) -> R,
+    ) -> R {
         read(&self.0.tube_series.lock())
     }
 

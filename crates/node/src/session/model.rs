@@ -15,6 +15,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use trellis_consensus::{BodyStore, PinnedBody};
+use trellis_limits::Budget;
 use trellis_queue::{Event, Machine};
 use trellis_types::{ConnectionId, IncarnationId, JobId, SessionId, Timestamp, TubeName};
 
@@ -25,7 +26,7 @@ use super::{
     DeliveryLease, PendingRead, Phase, ReadQuery, SessionKind, SessionTable, apply,
     batches::PendingItem,
 };
-use crate::{CloseReason, SessionReply, SessionRequest, budget::Budget, reply_queue::ReplyQueue};
+use crate::{CloseReason, SessionReply, SessionRequest, reply_queue::ReplyQueue};
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Instant};
 
+use trellis_limits::Budget;
 use trellis_queue::Feature;
 use trellis_types::{ConnectionId, TubeName};
 
@@ -9,10 +10,7 @@ use super::{
     batches::{BatchQueue, INTERNAL_ITEM_BYTES, PendingItem, internal_item},
     tube_refs::{TubeRefKind, TubeRefs},
 };
-use crate::{
-    budget::Budget,
-    tube_shares::storage::{Load, StorageShares},
-};
+use crate::tube_shares::storage::{Load, StorageShares};
 
 /// The log is *congested* once this node's unapplied commands reach this number or this size.
 const CONGESTED_COMMANDS: usize = 4_096;

@@ -13,7 +13,7 @@ use std::{
 
 use trellis_types::{JobId, Seconds, TubeName};
 
-use crate::census::WORKER_GAP;
+use crate::stats::census::WORKER_GAP;
 
 /// How long a session counts as polling after a poll.
 const POLLING_FOR: Duration = Duration::from_secs(60);

@@ -9,6 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
+use trellis_limits::Budget;
 use trellis_queue::Machine;
 use trellis_types::{ConnectionId, IncarnationId, SessionId, Timestamp, TubeName, limits};
 
@@ -20,7 +21,7 @@ use super::{
     tube_refs::TubeRefKind,
 };
 use crate::{
-    CloseReason, Counters, NodeMetrics, SessionRequest, budget::Budget, drain_policy::ClientDrain,
+    CloseReason, Counters, NodeMetrics, SessionRequest, drain_policy::ClientDrain,
     reply_queue::ReplyQueue, request::RequestStats,
 };
 

@@ -7,7 +7,7 @@ use trellis_rpc::pb;
 use trellis_types::TubeName;
 
 use super::{pipeline::SessionState, table::SessionTable, tube_refs::TubeRefKind};
-use crate::{census::TubeWorkers, rights::consumable};
+use crate::{rights::consumable, stats::census::TubeWorkers};
 
 /// The maximum number of (session, tube) pairs. It limits how long the session table is locked.
 const EXAMINED_MAX: usize = 50_000;

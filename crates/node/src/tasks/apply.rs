@@ -114,7 +114,7 @@ impl ApplyObserver for DataPlaneObserver {
             }
         }
         for tube in &outcome.removed_tubes {
-            let sample = crate::tube_series::TubeSample {
+            let sample = crate::stats::tube_series::TubeSample {
                 id: tube.id,
                 is_plain: true,
                 counters: [tube.total_jobs, tube.deletes],

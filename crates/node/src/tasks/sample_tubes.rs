@@ -8,7 +8,7 @@ use trellis_types::{Timestamp, TubeName, limits};
 use crate::{
     context::{NodeContext, RunningParts},
     session::Phase,
-    tube_series::TubeSample,
+    stats::tube_series::TubeSample,
 };
 
 /// The pause between rounds, with few tubes.

@@ -6,15 +6,15 @@
 //! Each node decides from the entries that it has applied. It cannot see the puts that are in
 //! flight on other nodes, so every node limits its own to a small part of the free space.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 use trellis_api::permissions::Permissions;
 use trellis_cluster::WRITE_AMPLIFICATION;
+use trellis_limits::ClientLog;
 use trellis_queue::{Change, Key, Machine, TubeId};
-use trellis_tls::RateLimitedLog;
 use trellis_types::TubeName;
 
 use super::{
@@ -32,8 +32,9 @@ const NEGLIGIBLE_DIVISOR: u64 = 1_000;
 const IN_FLIGHT_DIVISOR: u64 = 8;
 /// The number of tubes in one step of a count. It is small, because a step blocks `apply`.
 const TUBES_PER_STEP: usize = 512;
-/// The maximum number of clients whose refusals have a rate limit in the log at one time.
-const LOGS_MAX: usize = 1_024;
+
+static LOG: LazyLock<ClientLog> =
+    LazyLock::new(|| ClientLog::for_commands("refusing a client's new jobs").with_one_reason());
 
 /// The client's tubes hold so much that the rest of the shard is kept for other clients.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,7 +80,6 @@ pub(crate) struct StorageShares {
     claim_ended: Notify,
     /// Makes waiting claims proceed in order, so that a flood cannot starve another client.
     claim_turn: tokio::sync::Mutex<()>,
-    logs: Mutex<FxHashMap<String, RateLimitedLog>>,
 }
 
 #[derive(Default)]
@@ -324,13 +324,7 @@ impl StorageShares {
         let client = error.client.replace(['"', '\\', '\n'], "_");
         let labels = [("client", client), ("resource", error.resource.to_owned())];
         metrics.share_refusals.get_or_create(&labels).inc();
-        let mut logs = self.logs.lock();
-        if logs.len() >= LOGS_MAX {
-            logs.clear();
-        }
-        logs.entry(error.client.clone())
-            .or_insert_with(|| RateLimitedLog::for_commands("refusing a client's new jobs"))
-            .record(error);
+        LOG.record_for(&error.client, error);
     }
 }
 

@@ -1,33 +1,18 @@
-//! Keeps webhooks from using up the file descriptors. Storage would treat a failure to open a file
-//! as a disk failure.
+//! Applies the limit on file descriptors to the connections of the HTTP client.
 
 use std::{
     future::poll_fn,
-    io,
-    os::fd::{AsFd as _, AsRawFd as _},
     task::{Context, Poll},
 };
 
 use futures::future::BoxFuture;
-use rustix::process::{Resource, getrlimit};
 use tower::{BoxError, Layer, Service};
-
-/// Webhooks leave a fifth of the descriptors, up to this number. That is twice what clients leave,
-/// so that a slow receiver cannot lock out all clients.
-const RESERVED_MAX: u64 = 256;
+use trellis_limits::has_descriptor_for_webhook;
 
 /// Neither the message nor its receiver causes this error, so it must not use up a retry.
 #[derive(Debug, thiserror::Error)]
 #[error("too few file descriptors are left: raise the node's limit (ulimit -n)")]
 pub(super) struct DescriptorShortage;
-
-/// The kernel assigns the lowest free number, so all descriptors below a new one are open.
-fn has_spare_descriptor() -> bool {
-    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let usable = limit - (limit / 5).min(RESERVED_MAX);
-    let probe = io::stderr().as_fd().try_clone_to_owned();
-    probe.is_ok_and(|probe| (probe.as_raw_fd() as u64) < usable)
-}
 
 /// Makes new connections fail while only reserved descriptors are left. Open ones stay in use.
 #[derive(Clone)]
@@ -69,7 +54,7 @@ fn limit_attempt<T: 'static>(
     mut attempt: BoxFuture<'static, Result<T, BoxError>>,
 ) -> BoxFuture<'static, Result<T, BoxError>> {
     Box::pin(poll_fn(move |cx| {
-        if has_spare_descriptor() {
+        if has_descriptor_for_webhook() {
             attempt.as_mut().poll(cx)
         } else {
             Poll::Ready(Err(BoxError::from(DescriptorShortage)))

@@ -15,10 +15,10 @@ use trellis_api::{
     tokens::Access,
     workers::WORKER_NAME,
 };
-use trellis_node::{ClientLog, ForwardedCaller};
+use trellis_limits::ClientLog;
+use trellis_node::ForwardedCaller;
 use trellis_push::is_webhook_delivery;
 use trellis_queue::{Protocol, WorkerInfo};
-use trellis_tls::RateLimitedLog;
 use trellis_types::{AllowList, limits};
 
 use super::token_file::{self, AccessFile, TokenError, TokenRecord};
@@ -93,7 +93,7 @@ struct Inner {
     networks: AllowList,
     policy: TokenPolicy,
     file: Option<AccessFile>,
-    refused_connections: RateLimitedLog,
+    refused_connections: ClientLog,
     refused_requests: ClientLog,
 }
 
@@ -149,7 +149,7 @@ impl AccessControl {
             networks,
             policy,
             file,
-            refused_connections: RateLimitedLog::new("refusing connections to an HTTP port"),
+            refused_connections: ClientLog::new("refusing connections to an HTTP port"),
             refused_requests: ClientLog::new("refusing requests"),
         }))
     }
@@ -371,7 +371,7 @@ impl Caller {
         self.control
             .0
             .refused_requests
-            .record(self.name(), &format_args!("{}: {reason}", self.address()));
+            .record_for(self.name(), &format_args!("{}: {reason}", self.address()));
     }
 
     /// Whether the caller has a valid token.

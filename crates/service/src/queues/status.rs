@@ -68,7 +68,7 @@ struct Observations {
 
 /// The status and the workers of a queue, as the API shows them.
 #[derive(Default)]
-pub(super) struct Assessment {
+pub(super) struct StatusAndWorkers {
     /// `None` if the queue no longer exists.
     pub(super) status: Option<QueueStatus>,
     pub(super) workers: Option<u64>,
@@ -83,7 +83,7 @@ pub(super) fn assess(
     census: &WorkerCensus,
     caller: &Caller,
     names: &[TubeName],
-) -> Vec<Assessment> {
+) -> Vec<StatusAndWorkers> {
     let clock = node.data_plane().cluster_time().unwrap_or_default();
     let outgoing = OutgoingMode::of(node);
     let reported = node.data_plane().tubes_with_refused_reports();
@@ -118,7 +118,7 @@ pub(super) fn assess(
                 };
                 status(&activity, &WebhookState { outgoing, error }, &observed, now)
             });
-            assessments.push(Assessment {
+            assessments.push(StatusAndWorkers {
                 status: found.or_else(|| refused_report_status(name, &observed)),
                 workers: observed.workers.count(),
                 workers_found: observed.workers.found.count,

@@ -12,15 +12,16 @@ use trellis_store::StoreOptions;
 use trellis_types::JobId;
 
 use crate::{
-    advice::{newer_jobs, undo_rebuild},
     args::ServeArgs,
     config::settings::load_settings,
     exit::{Exit, Failure},
-    peers,
-    rebuild_guard::{reject_only_copy, verify_other_copies},
-    serve::{
-        process::restrict_umask, security::PortSecurity, storage, verification::STILL_VERIFYING,
+    recovery::{
+        advice::{newer_jobs, undo_rebuild},
+        peers,
+        rebuild_guard::{reject_only_copy, verify_other_copies},
+        verification::STILL_VERIFYING,
     },
+    serve::{process::restrict_umask, security::PortSecurity, storage},
 };
 
 /// How long to wait for the scrubs of the other nodes. This is enough for about 600 GiB.

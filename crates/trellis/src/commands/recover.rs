@@ -18,11 +18,13 @@ use trellis_store::{OfflineReplica, OpenError};
 use trellis_types::manual_link;
 
 use crate::{
-    advice,
     args::ServeArgs,
     config::settings::{Settings, load_settings},
     exit::{Exit, Failure},
-    peers::{self, PeerResponses},
+    recovery::{
+        advice,
+        peers::{self, PeerResponses},
+    },
     serve::{process::restrict_umask, storage},
 };
 

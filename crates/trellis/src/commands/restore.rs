@@ -21,11 +21,10 @@ use trellis_transfer::{
 };
 
 use crate::{
-    advice,
     args::ServeArgs,
     config::settings::{Settings, load_settings},
     exit::{Exit, Failure},
-    peers,
+    recovery::{advice, peers},
     serve::{process::restrict_umask, storage},
 };
 

@@ -1,9 +1,9 @@
 //! Divides a node's memory among its jobs, buffers and connections.
 
 use trellis_consensus::ConsensusSettings;
+use trellis_limits::SocketLimits;
 use trellis_service::Capacity;
 use trellis_store::StoreOptions;
-use trellis_tls::SocketLimits;
 use trellis_types::limits;
 
 const KIB: usize = 1024;

@@ -27,14 +27,16 @@ use super::{
     signals::{SignalAction, Signals},
     storage,
     systemd::SystemdNotifier,
-    verification::{STILL_VERIFYING, Verification},
 };
 use crate::{
-    advice::{forced_rebuild, undo_rebuild},
     config::settings::Settings,
     exit::{Exit, Failure},
-    peers,
-    rebuild_guard::{reject_only_copy, verify_other_copies},
+    recovery::{
+        advice::{forced_rebuild, undo_rebuild},
+        peers,
+        rebuild_guard::{reject_only_copy, verify_other_copies},
+        verification::{STILL_VERIFYING, Verification},
+    },
 };
 
 /// Handles signals until the node has shut down, fails, or must exit for a rebuild.

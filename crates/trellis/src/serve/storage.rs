@@ -16,8 +16,8 @@ use trellis_types::{NodeId, manual_link};
 
 use super::scrub::Scrubber;
 use crate::{
-    advice,
     exit::{Exit, Failure},
+    recovery::advice,
 };
 
 /// Implements [`Identity`] with the record in the data directory.

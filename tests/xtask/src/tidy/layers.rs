@@ -7,6 +7,7 @@ use super::{Finding, SourceFile, Tree};
 const LAYERS: &[(&str, u8)] = &[
     ("types", 0),
     ("metrics", 0),
+    ("limits", 0),
     ("queue", 1),
     ("wire", 1),
     ("tls", 1),

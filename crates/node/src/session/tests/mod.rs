@@ -20,6 +20,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use trellis_consensus::{BodyStore, PinnedBody};
+use trellis_limits::Budget;
 use trellis_queue::{Entry, EntryContent, FEATURE_LEVEL, LeaderCommand, Machine, Setting};
 use trellis_rpc::codec::decode_batch;
 use trellis_types::{
@@ -29,9 +30,7 @@ use trellis_types::{
 use trellis_wire::beanstalk::{ProtocolError, Request};
 
 use super::{AppliedEntry, DeliveryLease, PendingRead, ReadQuery, SessionKind, SessionTable};
-use crate::{
-    CloseReason, ReplySink, SessionReply, SessionRequest, budget::Budget, reply_queue::ReplyQueue,
-};
+use crate::{CloseReason, ReplySink, SessionReply, SessionRequest, reply_queue::ReplyQueue};
 
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -104,14 +104,14 @@ impl SocketLimits {
 
 /// One connection's part of the [`SocketLimits`].
 #[derive(Debug)]
-pub(crate) struct Share {
+pub struct SocketShare {
     limits: &'static SocketLimits,
     /// Set when the connection first becomes busy.
     grown_bytes: OnceLock<usize>,
 }
 
-impl Share {
-    pub(crate) fn new(limits: &'static SocketLimits, stream: &impl AsFd) -> Self {
+impl SocketShare {
+    pub fn new(limits: &'static SocketLimits, stream: &impl AsFd) -> Self {
         // The listener has already logged a kernel that lacks the option.
         let _ = BufferLock.set(stream, &RECEIVE_LOCKED);
         Self {
@@ -120,12 +120,12 @@ impl Share {
         }
     }
 
-    pub(crate) fn unsent_bytes_max(&self) -> usize {
+    pub fn unsent_bytes_max(&self) -> usize {
         unsent_bytes_max(*self.grown_bytes.get().unwrap_or(&self.limits.initial_bytes))
     }
 
     /// Only the first call has an effect.
-    pub(crate) fn grow(&self, stream: &impl AsFd) {
+    pub fn grow(&self, stream: &impl AsFd) {
         self.grown_bytes.get_or_init(|| {
             let count = self.limits.busy_count.fetch_add(1, Ordering::Relaxed) + 1;
             let bytes = (self.limits.busy_bytes / count).max(self.limits.initial_bytes);
@@ -137,7 +137,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for SocketShare {
     fn drop(&mut self) {
         if self.grown_bytes.get().is_some() {
             self.limits.busy_count.fetch_sub(1, Ordering::Relaxed);

@@ -11,7 +11,7 @@ use trellis_queue::{Protocol, WorkerInfo};
 use trellis_rpc::pb;
 use trellis_types::TubeName;
 
-use crate::census::{WORKER_GAP, WorkerCensus};
+use crate::stats::census::{WORKER_GAP, WorkerCensus};
 
 /// How long a pull is remembered, in case another queue keeps its worker busy.
 const REMEMBERED_FOR: Duration = Duration::from_secs(3_600);

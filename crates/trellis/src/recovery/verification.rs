@@ -10,11 +10,11 @@ pub(crate) const STILL_VERIFYING: &str = "the other nodes are still verifying th
 
 /// The times of the first and the latest request of a rebuild that awaits the other nodes' scrubs.
 #[derive(Default)]
-pub(super) struct Verification(Option<(Instant, Instant)>);
+pub(crate) struct Verification(Option<(Instant, Instant)>);
 
 impl Verification {
     /// Records a request, and returns how long the rebuild has waited.
-    pub(super) fn resume(&mut self, now: Instant) -> Duration {
+    pub(crate) fn resume(&mut self, now: Instant) -> Duration {
         let first = match self.0 {
             Some((first, latest)) if now.duration_since(latest) <= RESUME_GAP_MAX => first,
             _ => now,

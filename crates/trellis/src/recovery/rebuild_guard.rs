@@ -11,7 +11,7 @@ use trellis_rpc::{ClusterId, Network};
 use trellis_store::{Quarantine, has_no_entries, is_only_voter, other_voters, read_identity};
 use trellis_types::{NodeId, manual_link};
 
-use crate::advice::{forced_rebuild, newer_jobs};
+use crate::recovery::advice::{forced_rebuild, newer_jobs};
 
 /// What is known about the node that is to be rebuilt. A damaged log hides both IDs.
 #[derive(Clone, Copy)]

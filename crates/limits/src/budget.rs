@@ -80,7 +80,7 @@ impl Budget {
     ///
     /// Requests count at their full size. An owner's first permit needs only free units, and its
     /// second one may exceed the share, so that one large request does not block all others.
-    pub(crate) fn dynamic(total: usize, gauge: Gauge) -> Self {
+    pub fn dynamic(total: usize, gauge: Gauge) -> Self {
         Self(Arc::new(Mutex::new(State {
             total,
             share: total / 2,
@@ -91,7 +91,7 @@ impl Budget {
     }
 
     /// Changes the size of the pool, but not that of a share.
-    pub(crate) fn set_total(&self, total: usize) {
+    pub fn set_total(&self, total: usize) {
         let mut state = self.0.lock();
         state.total = total;
         state.serve_waiters();
@@ -128,7 +128,7 @@ impl Budget {
     }
 
     /// Counts units that are in use already, even if that exceeds the limits.
-    pub(crate) fn charge(&self, owner: &str, units: usize) -> Permit {
+    pub fn charge(&self, owner: &str, units: usize) -> Permit {
         let mut state = self.0.lock();
         state.grant(key(owner), units);
         self.permit(&mut state, key(owner), units)
