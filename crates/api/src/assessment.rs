@@ -17,7 +17,7 @@ use crate::phrases::DRAINING;
 #[serde(default)]
 pub struct Assessment {
     /// How many voters can fail now without stopping the shard. Null if that is unknown. It
-    /// includes the vote of a draining voter, so only `may_stop` says whether a voter may be stopped.
+    /// includes the vote of a draining voter, so only `may_stop` says whether a voter may stop.
     pub failure_tolerance: Option<u32>,
     /// Why the tolerance is unknown, or which evidence nodes of an earlier release do not provide.
     pub note: Option<String>,

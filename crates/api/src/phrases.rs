@@ -1,5 +1,5 @@
-//! The parts of a node's messages that another process recognizes, because the response has no field
-//! for them. Released CLIs and nodes match these texts, so they must not change.
+//! The parts of a node's messages that another process recognizes, because the response has no
+//! field for them. Released CLIs and nodes match these texts, so they must not change.
 
 /// The [reason](crate::assessment::VoterVerdict::reason) of a voter that is draining.
 pub const DRAINING: &str = "is draining";

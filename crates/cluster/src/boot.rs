@@ -19,7 +19,7 @@ use crate::{
     bootstrap::{plan::BootstrapConfig, replacement::await_initial_members},
     context::format_cluster_id,
     election::{handover::hand_over_while_faulty, task::control_campaigns},
-    faults::FaultState,
+    fault_state::FaultState,
     health::{
         greetings::greet_missing_members, member_table::MemberTable, reports::report_periodically,
     },

@@ -26,7 +26,7 @@ use crate::{
     assessment::state::AssessmentState,
     bootstrap::plan::BootstrapConfig,
     convert::encode_cluster_id,
-    faults::FaultState,
+    fault_state::FaultState,
     health::{
         divergence::DivergenceDetector, leader_positions::LeaderPositions,
         member_table::MemberTable,

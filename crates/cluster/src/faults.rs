@@ -3,15 +3,8 @@
 //! [`Fault`] has one method for each consequence, so the differences between faults are in one
 //! place. The readiness checks in `health::checks` describe the same state to an operator.
 
-use std::{
-    sync::{
-        OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::{Duration, Instant},
-};
+use std::{sync::atomic::Ordering, time::Duration};
 
-use parking_lot::Mutex;
 use tracing::{error, info, warn};
 use trellis_api::{assessment::WarningKind, phrases};
 use trellis_consensus::{blocking, time};
@@ -112,7 +105,7 @@ impl Fault {
             Self::Damaged => Some(Successor::Counting),
             // Its own network may be at fault, so it asks the followers to choose the successor.
             Self::Resigned => None,
-            // Only a follower is judged slow or diverged, and a node that is alone has no successor.
+            // Only a follower is judged slow or diverged. A node that is alone has no successor.
             Self::Slow | Self::Diverged | Self::ExpectedElsewhere => None,
             // `LowOnDisk` and `StalledAlone` apply while these two call for a transfer.
             Self::Excluded | Self::RecentlyStalled => None,
@@ -192,41 +185,6 @@ impl Fault {
             }
             Self::Slow => context.verdicts.borrow().slow.contains_key(&context.id()),
             Self::Draining => context.is_draining() && !context.drain_progress.lock().is_needed,
-        }
-    }
-}
-
-/// What the tasks have observed about this node.
-#[derive(Default)]
-pub(crate) struct FaultState {
-    /// Set if this node's state can no longer be trusted. Only a rebuild ends a quarantine.
-    pub(crate) quarantine_reason: OnceLock<String>,
-    /// Set while this node's state differs from another's and no majority shows which is correct.
-    /// Holds the start time and a message.
-    pub(crate) unresolved_divergence: Mutex<Option<(Instant, String)>>,
-    /// The operator's message for [`Fault::ExpectedElsewhere`].
-    pub(crate) expected_elsewhere: OnceLock<String>,
-    /// See [`Fault::LowOnDisk`].
-    pub(crate) is_low_on_disk: AtomicBool,
-    /// See [`Fault::Excluded`].
-    pub(crate) excluded: AtomicBool,
-    /// See [`Fault::StalledAlone`].
-    pub(crate) is_stalled_alone: AtomicBool,
-    /// See [`Fault::RecentlyStalled`].
-    pub(crate) has_stalled: AtomicBool,
-    /// The start of the oldest write of the clock checkpoint that has not succeeded yet. Those
-    /// writes show whether the disk of an idle node works.
-    pub(crate) unconfirmed_write: Mutex<Option<Instant>>,
-    /// Held while the block on clients is updated, so that an older decision cannot overwrite a
-    /// newer one.
-    block_turn: Mutex<()>,
-}
-
-impl FaultState {
-    pub(crate) fn new(quarantine_reason: Option<String>) -> Self {
-        Self {
-            quarantine_reason: quarantine_reason.map_or_else(OnceLock::new, OnceLock::from),
-            ..Self::default()
         }
     }
 }

@@ -68,6 +68,7 @@ mod data_plane_control;
 mod drain;
 mod election;
 mod error;
+mod fault_state;
 mod faults;
 mod handle;
 mod health;
