@@ -34,7 +34,7 @@ def catching_up(truth: Truth, node: Node, peer: Node) -> None:
 def drained(truth: Truth, node: Node, _peer: Node) -> None:
     node.cli("drain")
     wait_until(f"{node.name} is drained", lambda: node.status()["draining"] and not node.put(1))
-    truth.impaired.add(node)
+    truth.draining.add(node)
 
 
 def unknown_ca(truth: Truth, node: Node, peer: Node) -> None:

@@ -8,6 +8,7 @@ from enum import IntEnum
 
 from cluster import Node, serves_within, start_cluster, start_load
 from draw import Draw
+from faults import drained
 from system import Inconclusive, Starvation
 from truth import Truth
 from verdict import Verdict, ask, false_alarms, false_promises
@@ -50,11 +51,11 @@ def obtain_verdict(draw: Draw, truth: Truth) -> Verdict:
     asked = truth.nodes[draw.asked]
     verdict = ask(asked, draw.uses_guard)
     confirm(truth)
-    if not draw.faults:
+    if all(fault.inject is drained for fault in draw.faults):
         for node in [asked, *truth.others(asked)]:
             answer = verdict if node is asked else ask(node, draw.uses_guard)
-            if alarms := "; ".join(false_alarms(answer, truth.nodes)):
-                problem = f"on {node.name}, without a fault, {alarms}"
+            if alarms := "; ".join(false_alarms(answer, truth)):
+                problem = f"on {node.name}, a false alarm: {alarms}"
                 starvation.rule_out(problem)
                 raise Failure(problem)
     return verdict
@@ -94,7 +95,9 @@ def run_draw(binary: str, draw: Draw) -> str:
     # Starvation never excuses a false promise, because old evidence must not permit a stop.
     if promises := list(false_promises(verdict, truth)):
         raise Failure("; ".join([*promises, summary]))
-    if is_allowed and not serves:
+    # During a drain, the tolerance promises to survive failures of nodes that may not stop on purpose.
+    is_tolerated = draw.kills and verdict.tolerates_failure()
+    if (is_allowed or is_tolerated) and not serves:
         if stopped in truth.down and not truth.has_majority_without(stopped):
             return f"{summary}; it was already down, and the majority was already lost"
         starvation.rule_out(summary)

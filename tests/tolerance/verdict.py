@@ -18,6 +18,9 @@ class Verdict:
     def says(self, field: str, node: Node) -> bool:
         return self.assessment is not None and any(voter["name"] == node.name and voter[field] for voter in self.assessment["voters"])
 
+    def tolerates_failure(self) -> bool:
+        return self.assessment is not None and bool(self.assessment["failure_tolerance"])
+
     def allows_stop(self, node: Node) -> bool:
         return self.check_passes or self.says("may_stop", node)
 
@@ -43,11 +46,15 @@ def false_promises(verdict: Verdict, truth: Truth) -> Iterator[str]:
         yield f"the tolerance of {tolerance} is too high"
 
 
-def false_alarms(verdict: Verdict, nodes: list[Node]) -> Iterator[str]:
-    """Checks the verdict on a cluster without faults. Only one answer passes, so nodes that pass also agree."""
-    if verdict.check_passes is False:
+def false_alarms(verdict: Verdict, truth: Truth) -> Iterator[str]:
+    """Checks the verdict on a cluster with no fault other than a drain. Only one answer passes, so nodes that pass also agree."""
+
+    def is_exact(node: Node) -> bool:
+        return verdict.says("counts", node) == (node not in truth.draining) and verdict.says("may_stop", node) == truth.may_stop(node)
+
+    if verdict.check_passes is False and not truth.draining:
         yield "`upgrade check` fails"
     if assessment := verdict.assessment:
-        all_count = all(verdict.says("counts", node) and verdict.says("may_stop", node) for node in nodes)
-        if not all_count or assessment["failure_tolerance"] != len(nodes) // 2 or assessment["warnings"] or assessment["note"]:
+        has_full_tolerance = assessment["failure_tolerance"] == len(truth.nodes) // 2
+        if not all(map(is_exact, truth.nodes)) or not has_full_tolerance or assessment["warnings"] or assessment["note"]:
             yield f"the assessment is {assessment}"

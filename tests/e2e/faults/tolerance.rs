@@ -4,9 +4,10 @@ use std::process::{Command, Stdio};
 
 use trellis_testkit::{process::trellis_binary, repository_path};
 
-/// Three idle nodes each: without a fault, with a follower that is out of disk, and with a
-/// certificate that lacks its address. The script's `--list` describes the draw of a seed.
-const SEEDS: [&str; 3] = ["83", "90", "71"];
+/// Three idle nodes each: without a fault, with a follower that is out of disk, with a certificate
+/// that lacks its address, and with a drained follower. The script's `--list` describes the draw of
+/// a seed.
+const SEEDS: [&str; 4] = ["83", "90", "71", "55"];
 
 #[test]
 fn a_stop_is_allowed_only_if_service_continues() {
