@@ -1,4 +1,5 @@
-//! The simulated disk usage that drives a node's snapshots, log purges and disk space checks.
+//! The simulated disk usage and damage that drive a node's snapshots, log purges, disk space checks
+//! and scrubs.
 
 use std::{
     io,
@@ -40,6 +41,8 @@ pub(super) struct SimDisk {
     frequent_snapshots: AtomicBool,
     clock_checkpoint: Mutex<Option<ClockCheckpoint>>,
     scrub_record: Mutex<ScrubRecord>,
+    /// Whether the state has damage in data that only a scrub reads.
+    is_damaged: AtomicBool,
 }
 
 impl SimDisk {
@@ -51,13 +54,17 @@ impl SimDisk {
             frequent_snapshots: AtomicBool::new(false),
             clock_checkpoint: Mutex::default(),
             scrub_record: Mutex::default(),
+            is_damaged: AtomicBool::new(false),
         }
     }
 
-    /// Returns a healthy disk that holds `log` and the clock checkpoint of this one.
+    /// Returns a disk with free space that holds `log`. It keeps this one's clock checkpoint, scrub
+    /// record and damage.
     pub(super) fn reopen(&self, log: MemoryLog) -> Self {
         Self {
             clock_checkpoint: Mutex::new(self.clock_checkpoint()),
+            scrub_record: Mutex::new(self.scrub_record()),
+            is_damaged: AtomicBool::new(self.is_damaged()),
             ..Self::new(log)
         }
     }
@@ -71,6 +78,26 @@ impl SimDisk {
     pub(super) fn set_full(&self, full: bool) {
         let free = if full { 1024 } else { TOTAL_BYTES / 2 };
         self.free_bytes.store(free, Ordering::Relaxed);
+    }
+
+    /// Damages or repairs the state. The node notices either only in its next scrub.
+    pub(super) fn set_damaged(&self, is_damaged: bool) {
+        self.is_damaged.store(is_damaged, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
+    }
+
+    /// Whether the last scrub has found damage.
+    pub(super) fn has_known_damage(&self) -> bool {
+        self.scrub_record.lock().damage.is_some()
+    }
+
+    /// Removes the damage and the record of it.
+    pub(super) fn rebuild(&self) {
+        self.set_damaged(false);
+        self.scrub_record.lock().damage = None;
     }
 }
 
@@ -121,7 +148,9 @@ impl Disk for SimDisk {
     }
 
     fn scrub(&self) -> BoxFuture<'static, ScrubOutcome> {
-        Box::pin(async { ScrubOutcome::Intact })
+        let damage = self.is_damaged().then(|| "a bad block".to_owned());
+        self.scrub_record.lock().damage.clone_from(&damage);
+        Box::pin(async { damage.map_or(ScrubOutcome::Intact, ScrubOutcome::Damaged) })
     }
 
     fn oldest_write_age(&self) -> Option<Duration> {

@@ -39,6 +39,10 @@ use super::{
 /// The wall clock time at the start of a run: 2026-01-01, in milliseconds since the Unix epoch.
 pub(super) const WALL_START_MS: i64 = 1_767_225_600_000;
 
+/// With their IDs, the initial members first scrub 15 to 19 s into a run, when the load has begun.
+/// The pause between periodic scrubs allows a process only one in most runs.
+pub(super) const SCRUB_PERIOD: Duration = Duration::from_secs(60);
+
 /// A node's persistent storage, which outlives its process.
 pub(super) struct DataDir {
     pub(super) identity: Arc<MemoryIdentity>,
@@ -225,7 +229,7 @@ impl Host {
                 jobs_max: self.jobs_max,
                 default_messages_max: 0,
                 slow_node_delay: trellis_node::cluster::SLOW_NODE_DELAY_DEFAULT,
-                scrub_period: Duration::ZERO,
+                scrub_period: SCRUB_PERIOD,
             },
             version: "0.0.0-sim".to_owned(),
         }

@@ -30,6 +30,7 @@
 mod active_fault;
 mod clients;
 mod clocks;
+mod damage;
 mod deposed_leader;
 mod disk;
 mod duplication;

@@ -33,7 +33,7 @@ use trellis_testkit::recording::{
 
 use super::{
     clients::{client_context, node_names},
-    clocks, deposed_leader, duplication,
+    clocks, damage, deposed_leader, duplication,
     lasting::LastingFault,
     logging,
     nemesis::Nemesis,
@@ -317,6 +317,7 @@ fn run_phases(
         config.seed,
         if variant.duplicates_messages { 10 } else { 0 },
     );
+    let damage = variant.has_damaged_leader.then(|| damage::run(world));
     *injected = if config.has_schedule() {
         let end = world.now + config.seconds * 1_000 * SCHEDULE_TIME_FACTOR;
         let upgrade_at = world.now.midpoint(end);
@@ -326,6 +327,8 @@ fn run_phases(
     } else {
         run_nemesis(config, world, load)
     };
+    let damage_count = damage.flatten().map(|number| (number, 1));
+    injected.fault_counts.extend(damage_count);
     let extra_host = injected.extra_host;
     duplication::set_duplication_rate(config.seed, 0);
     if !world.run_until(RECOVERY_TIMEOUT_MS, |world| {

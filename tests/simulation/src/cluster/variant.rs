@@ -20,6 +20,8 @@ pub(super) struct Variant {
     pub(super) has_healthy_phase: bool,
     /// Whether the run begins with [a deposed leader](super::deposed_leader).
     pub(super) has_deposed_leader: bool,
+    /// Whether [the leader's state is damaged](super::damage) under load, before the other faults.
+    pub(super) has_damaged_leader: bool,
     /// Whether only one node at a time has a fault. The checker is then stricter, because it can
     /// attribute fewer anomalies to faults.
     pub(super) has_single_faults: bool,
@@ -59,6 +61,7 @@ impl Variant {
             has_managed_load: seed % 11 != 10,
             has_healthy_phase: seed % 4 == 3,
             has_deposed_leader,
+            has_damaged_leader: seed % 24 == 13,
             has_single_faults,
             has_schedule,
             has_clock_faults,
@@ -75,11 +78,12 @@ mod tests {
     #[test]
     fn the_default_seeds_run_each_variant_with_three_and_with_five_nodes() {
         let variants: Vec<_> = (1..=50).map(Variant::of).collect();
-        let kinds: [fn(&Variant) -> bool; 7] = [
+        let kinds: [fn(&Variant) -> bool; 8] = [
             |variant| variant.has_clock_faults,
             |variant| variant.has_schedule,
             |variant| variant.has_single_faults,
             |variant| variant.has_deposed_leader,
+            |variant| variant.has_damaged_leader,
             |variant| variant.has_healthy_phase,
             |variant| variant.duplicates_messages,
             |variant| variant.earlier_level.is_some(),

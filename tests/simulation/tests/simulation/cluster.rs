@@ -22,6 +22,9 @@ const LARGE_PACKETS_LOST: u32 = 62;
 const PAUSES: u32 = 63;
 const ALL_DISKS_SLOW: u32 = 64;
 
+/// The number of damaged state files.
+const DAMAGED_STATE: u32 = 34;
+
 /// The numbers of the clock faults: steps, suspensions, and restarts of all nodes.
 const CLOCK_FAULTS: [u32; 3] = [73, 74, 75];
 
@@ -207,6 +210,11 @@ fn seed_21_steps_clocks_suspends_hosts_and_restarts_all_nodes() {
     for fault in CLOCK_FAULTS {
         run.assert_had(fault);
     }
+}
+
+#[test]
+fn seed_37_damages_the_leader() {
+    Run::passing(37).assert_had(DAMAGED_STATE);
 }
 
 #[test]

@@ -21,3 +21,18 @@ fn a_node_that_restarts_after_a_refused_join_is_admitted() {
 fn a_restored_shard_0_keeps_later_placements_across_a_crash() {
     scripted::a_restored_shard_0_keeps_later_placements_across_a_crash();
 }
+
+#[test]
+fn a_damaged_leader_hands_over_only_to_an_intact_voter() {
+    scripted::a_damaged_leader_hands_over_only_to_an_intact_voter();
+}
+
+#[test]
+fn a_snapshot_that_is_requested_during_another_is_written() {
+    scripted::a_snapshot_that_is_requested_during_another_is_written();
+}
+
+#[test]
+fn an_upgrade_is_finished_at_a_node_that_has_just_restarted() {
+    scripted::an_upgrade_is_finished_at_a_node_that_has_just_restarted();
+}

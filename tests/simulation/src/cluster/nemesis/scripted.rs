@@ -14,6 +14,11 @@ use trellis_checker::{
 use trellis_cluster::{AdminError, Identity as _, IdentityChange};
 use trellis_node::Node;
 
+pub use self::maintenance::{
+    a_damaged_leader_hands_over_only_to_an_intact_voter,
+    a_snapshot_that_is_requested_during_another_is_written,
+    an_upgrade_is_finished_at_a_node_that_has_just_restarted,
+};
 use super::{
     super::{
         active_fault::Undo, clients::client_context, fault::Fault, host::address, net::Net,
@@ -22,6 +27,8 @@ use super::{
     Nemesis,
     disk_replacement::restart_with_stale_disk,
 };
+
+mod maintenance;
 
 /// How long a test waits for nodes to become ready or reach another expected state.
 const READY_TIMEOUT_MS: u64 = 60_000;

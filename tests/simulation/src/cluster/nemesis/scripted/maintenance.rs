@@ -1,0 +1,132 @@
+//! Tests of scrubs, snapshots and upgrades that need an exact order of events.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::FutureExt as _;
+use trellis_checker::{
+    history::{Body, Call, Reply},
+    workload::Profile,
+};
+use trellis_cluster::verify_rebuild_source;
+use trellis_queue::FEATURE_LEVEL;
+use trellis_testkit::recording::request_once;
+use trellis_types::{Priority, Seconds};
+
+use super::{READY_TIMEOUT_MS, administer, three_node_world, wait_until_all_ready};
+use crate::cluster::{
+    damage::{damage_leader, expect_intact_leader},
+    host::address,
+    peer_network::SimNetwork,
+    world::World,
+};
+
+/// Within this time, the leader learns of a voter's damage, and an earlier scrub becomes too old to
+/// answer a request.
+const SETTLING_MS: u64 = 3_000;
+
+fn start_all(world: &mut World) {
+    trellis_consensus::run_blocking_inline();
+    (0..3).for_each(|index| world.start(index));
+    wait_until_all_ready(world);
+}
+
+fn restart(world: &mut World, host: usize) {
+    world.kill(host, true, 0);
+    world.start(host);
+}
+
+/// Damages a host that has had its periodic scrub, and requests another as `trellis rebuild` does.
+fn damage_and_request_scrub(world: &mut World, host: usize) {
+    world.run_until(SETTLING_MS, |_| false);
+    let disk = world.hosts[host].dir.disk.clone();
+    disk.set_damaged(true);
+    let caller = &world.hosts[(host + 1) % 3];
+    let network = Arc::new(SimNetwork::new(world.net.clone(), caller.id));
+    let addresses = vec![address(&world.hosts[host].name)];
+    caller.spawn(|_| verify_rebuild_source(network, addresses, Duration::ZERO).map(drop));
+    let is_found = world.run_until(SETTLING_MS, |_| disk.has_known_damage());
+    assert!(is_found, "the requested scrub has not run");
+}
+
+/// Each voter is damaged in turn, and one is then repaired.
+pub fn a_damaged_leader_hands_over_only_to_an_intact_voter() {
+    let mut world = three_node_world(1);
+    start_all(&mut world);
+    let first = damage_leader(&mut world);
+    assert_eq!(world.violations, Vec::<String>::new());
+    let first = first.expect("a damaged host");
+    let second = world.leader().expect("a leader");
+    let third = 3 - first - second;
+
+    damage_and_request_scrub(&mut world, third);
+    damage_and_request_scrub(&mut world, second);
+    // A restart must not make a damaged voter look intact, even for a moment.
+    restart(&mut world, third);
+    let has_moved = world.run_until(10_000, |world| world.leader() != Some(second));
+    assert!(!has_moved, "{}", world.describe_nodes());
+
+    // Only the scrub at its start can tell this node that its files were repaired.
+    world.hosts[first].dir.disk.set_damaged(false);
+    restart(&mut world, first);
+    wait_until_all_ready(&mut world);
+    expect_intact_leader(&mut world);
+    assert_eq!(world.violations, Vec::<String>::new());
+}
+
+/// Puts a job through `host`, and returns the index that the host has then applied.
+fn put(world: &mut World, host: usize, client: u32) -> u64 {
+    let put = Call::Put {
+        tube: Profile::paced_tube(),
+        priority: Priority(0),
+        delay: Seconds(0),
+        ttr: Seconds(60),
+        body: Body::generate("snapshot", 16),
+    };
+    let request = world.spawn_client(request_once(world.clients.clone(), client, host, put));
+    let reply = world.join(READY_TIMEOUT_MS, request).flatten();
+    assert!(matches!(reply, Some(Reply::Inserted { .. })), "{reply:?}");
+    world.hosts[host].status().expect("a node").applied
+}
+
+/// The first snapshot waits for the leader's log to sync, while the followers commit more entries.
+pub fn a_snapshot_that_is_requested_during_another_is_written() {
+    let mut world = three_node_world(1);
+    start_all(&mut world);
+    let leader = world.leader().expect("a leader");
+    let snapshot = |world: &World| world.hosts[leader].status().expect("a node").snapshot;
+    world.hosts[leader].dir.log.hold_syncs(true);
+    let mut applied = 0;
+    for client in [0, 2] {
+        applied = put(&mut world, leader, client);
+        administer(&mut world, leader, |node| async move {
+            node.cluster().trigger_snapshot().await
+        });
+        world.run_until(100, |_| false);
+    }
+    assert_eq!(snapshot(&world), None, "the first snapshot did not wait");
+
+    world.hosts[leader].dir.log.hold_syncs(false);
+    let is_written = world.run_until(SETTLING_MS, |world| snapshot(world) >= Some(applied));
+    assert!(is_written, "{:?} lacks index {applied}", snapshot(&world));
+}
+
+/// The last node of a rolling upgrade is asked before it has the reports of the others.
+pub fn an_upgrade_is_finished_at_a_node_that_has_just_restarted() {
+    let mut world = three_node_world(1);
+    world.install_at_level(2).expect("an earlier level");
+    start_all(&mut world);
+    world.run_until(SETTLING_MS, |_| false);
+    let last = (world.leader().expect("a leader") + 1) % 3;
+    restart(&mut world, last);
+    let lacks_reports = world.run_until(READY_TIMEOUT_MS, |world| {
+        let upgrade = world.hosts[last].status().and_then(|status| status.upgrade);
+        upgrade.is_some_and(|upgrade| !upgrade.behind.is_empty())
+    });
+    assert!(lacks_reports, "the test proves nothing");
+
+    administer(&mut world, last, |node| async move {
+        node.cluster().finish_upgrade().await
+    });
+    let status = world.hosts[last].status().expect("a node");
+    assert_eq!(status.feature_level, FEATURE_LEVEL);
+}
