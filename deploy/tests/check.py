@@ -176,6 +176,15 @@ def check_kustomize(write):
         problem("deploy/kustomize/trellis.yaml is not what the chart renders: make kustomize")
 
 
+def check_current_values(panel: dict) -> None:
+    """A panel without a time axis shows the present. A range query would keep the last value of a series that has ended."""
+    if panel["type"] == "timeseries":
+        return
+    for target in panel.get("targets", []):
+        if not target.get("instant") or target.get("range"):
+            problem(f"the panel {panel['title']!r} can show a past value as the present; make query {target['refId']} instant")
+
+
 def check_monitoring():
     dashboard = json.loads((CHART / "files/dashboard.json").read_text())
     runbooks = "https://docs.example/runbooks/"
@@ -188,6 +197,8 @@ def check_monitoring():
     query = re.search(r"&autoscaler >-\n(.*?)\n *eval_time", (DEPLOY / "tests/rules.yaml").read_text(), re.S)[1]
     if query not in (DEPLOY.parent / "docs/guides/workers.md").read_text():
         problem("the autoscaler's query in workers.md is not the one that deploy/tests/rules.yaml tests")
+    for panel in dashboard["panels"]:
+        check_current_values(panel)
     asked = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", [])]
     for expression in asked:
         if expression.startswith("max(") and not any(metric in expression for metric in NOT_SUMMED_OVER_SHARDS):
