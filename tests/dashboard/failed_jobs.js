@@ -146,7 +146,7 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
     await page.getByText('No ready jobs.').waitFor();
     await page.goto(`${nodes[0]}/#/failed`);
     await page.getByRole('main').getByRole('link', { name: 'f-plain' }).click();
-    const tag = page.locator('.tag.bad', { hasText: 'unrecorded failures' });
+    const tag = page.locator('.tag.warn', { hasText: 'unrecorded failures' });
     await tag.waitFor();
     await page.locator('.health code', { hasText: /^trellis tubes convert 'f-plain'$/ }).waitFor();
     await page.locator('.legend').getByText('done 10').waitFor();
@@ -196,9 +196,11 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
       await button(page, 'Cancel').click();
 
       await callApi('PATCH', '/queues/f-aged', { history_s: null });
+      // Expired jobs must be found although their queue needs no attention.
+      await page.route(/needs_attention=true/, (route) => route.fulfill({ json: { queues: [] } }));
       await page.goto(nodes[0]);
-      await page.locator('.tile.bad', { hasText: 'expired failed jobs' }).click();
-      const notice = page.locator('.health', { hasText: '1 failed job of f-aged expired' });
+      await page.locator('.tile:not(.bad)', { hasText: 'expired failed jobs' }).click();
+      const notice = page.locator('.health.neutral', { hasText: '1 failed job of f-aged expired' });
       await notice.getByRole('button').click();
       for (const name of ['Dismiss 1 job', 'Close']) await button(page, name).click();
       await notice.waitFor({ state: 'detached' });

@@ -79,12 +79,13 @@ async function fromDashboard(page, name) {
   const text = async (/** @type {import('playwright-core').Locator} */ part) =>
     (await part.allInnerTexts()).join(' ').trim();
   const count = async (/** @type {string} */ label) => parseCount(await text(row.locator(`[data-label="${label}"]`)));
+  const tag = await text(concern.locator('.tag'));
   return {
     ready: await count('ready'),
     workers: await count('workers'),
     failedJobs: await count('failed jobs'),
-    attention: (await text(concern.locator('.tag'))).replaceAll(' ', '_') || null,
-    detail: await text(concern),
+    attention: tag.replace(/^[\d,]+ failed jobs?$/, 'failed jobs').replaceAll(' ', '_') || null,
+    detail: await concern.evaluateAll((items) => items.map((item) => item.getAttribute('title')).join(' ')),
   };
 }
 

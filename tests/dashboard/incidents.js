@@ -243,7 +243,8 @@ async function checkFlood(page, workers) {
   await waitFor('a wait of a minute in low', hasStarved, true, app.TIMEOUT_MS);
   await checkQueues(page, {
     high: { ready: 0, workers: workers.length, attention: null },
-    default: { workers: workers.length, attention: 'flooded', detail: /umbrella.*keeps growing/s },
+    // The queue is fair and its backlog shrinks, so only `low` suffers.
+    default: { workers: workers.length, attention: null },
     low: { ready: 4, workers: workers.length, attention: 'workers_busy', detail: /busy with `?default/ },
   });
   check("Laravel's attempts in low", app.countEvents('low started'), 0);

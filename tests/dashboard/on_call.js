@@ -208,10 +208,10 @@ function onCallTests(browserTest, nodes, beanstalkd) {
       socket.write(`use a-tube\r\n${put('job')}watch a-tube\r\nignore default\r\nreserve\r\n`);
       let user = await queueList(page);
       await user.search('a-held', 'Body contains', '4711');
-      await page.getByRole('row', { name: /in flight.*<b>mailer-7<.b> at 127\.0\.0\.1/ }).waitFor();
+      await page.getByRole('row', { name: /running.*<b>mailer-7<.b> at 127\.0\.0\.1/ }).waitFor();
       assert.equal(user.clicks, 1);
       user = await queueList(page);
-      await user.link('In flight');
+      await user.link('Running');
       await page.getByRole('row', { name: /a-held.*<b>mailer-7<.b> at 127\.0\.0\.1/ }).waitFor();
       await user.link('Workers');
       await page.getByRole('row', { name: /127\.0\.0\.1 beanstalkd.*a-tube.*msg_\d+ for/ }).waitFor();

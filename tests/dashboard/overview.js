@@ -21,7 +21,7 @@ function overviewTests(browserTest, nodes, beanstalkd) {
         await callApi('POST', '/queues/z-9/messages', { messages: Array(100).fill({ body: 1, key: 'zed' }) });
       // A flood needs attention only after a minute, so the test supplies that verdict.
       const flooded = await callApi('GET', '/queues/z-9');
-      Object.assign(flooded.status, { code: 'flooded', needs_attention: true });
+      Object.assign(flooded.status, { code: 'flooded', needs_attention: true, flooding_key: 'zed' });
       await page.route(/needs_attention=true/, (route) => route.fulfill({ json: { queues: [flooded] } }));
       await page.goto(nodes[0]);
       await page.locator('.queues tbody tr').first().getByText('z-9').waitFor();
@@ -29,7 +29,7 @@ function overviewTests(browserTest, nodes, beanstalkd) {
       await page.getByRole('button', { name: 'Scan all queues' }).click();
       await page.getByRole('button', { name: 'Scan again' }).waitFor();
       assert.equal(await page.getByText(/Covers \d+ of/).count(), 0);
-      await page.getByRole('listitem').filter({ hasText: 'Key "zed" has 400 of the 401' }).getByRole('link').click();
+      await page.getByRole('listitem').filter({ hasText: 'mostly jobs of “zed”' }).getByRole('link').click();
       await page.locator('tbody tr').first().getByText('zed').waitFor();
     },
   );
@@ -47,7 +47,8 @@ function overviewTests(browserTest, nodes, beanstalkd) {
     await page.route('**/v1/cluster', (route) =>
       route.fulfill({ json: { ready: true, leader: 'a', members: [], assessment } }),
     );
-    await page.route('**/v1/queues?*', (route) => route.fulfill({ json: { totals, queues: [queue] } }));
+    const series = await callApi('GET', '/queues/y-calm/observability');
+    await page.route('**/v1/queues?*', (route) => route.fulfill({ json: { totals, series, queues: [queue] } }));
     await page.route(/needs_attention/, (route) => route.fulfill({ json: { totals, queues: [] } }));
     await page.goto(nodes[0]);
     await page.locator('.verdict.good').waitFor();
@@ -55,11 +56,12 @@ function overviewTests(browserTest, nodes, beanstalkd) {
     await page.locator('th', { hasText: 'Median wait jobs started' }).waitFor();
     await page.locator('.names tbody tr').first().getByText('Tall').waitFor();
     assert.doesNotMatch(await page.locator('main').innerText(), /dead|dropped|memory/i);
-    await page.getByText('sent in the last hour').waitFor();
+    const dispatched = page.locator('.tile', { hasText: 'dispatched in the last hour' });
+    await dispatched.getByText(/^[\d,]+$/).waitFor();
     queue.managed = false;
-    await page.locator('.totals').getByText('last hour').waitFor({ state: 'detached' });
+    await dispatched.waitFor({ state: 'detached' });
     totals.queues = 2;
-    await page.getByText('sent last hour, without tubes').waitFor();
+    await dispatched.getByText(/^[\d,]+\+$/).waitFor();
     totals.failed_jobs = 2;
     await page.locator('.verdict.neutral', { hasText: 'Still unresolved: 2 failed jobs.' }).waitFor();
     const json = { status: 503, code: 'no_majority', title: 'says the test' };
@@ -77,25 +79,41 @@ function overviewTests(browserTest, nodes, beanstalkd) {
     await page.getByLabel('Job name').waitFor();
   });
 
-  browserTest('the first page names the class of the failed jobs once', async (page) => {
+  browserTest('on a phone, stopped work comes first, and each queue has one short line', async (page) => {
     await callApi('PUT', '/queues/y-failing', CONVERTED);
-    const messages = ['Fine', 'Broken'].map((name) => ({ body: JSON.parse(laravelJob(name, '1')) }));
+    const messages = ['App\\Fine', 'App\\Broken'].map((name) => ({ body: JSON.parse(laravelJob(name, '1')) }));
     await callApi('POST', '/queues/y-failing/messages', { messages });
     // The failures are supplied, so that this queue does not need attention in later tests.
     const scan = await callApi('GET', '/queues/y-failing/names');
-    const broken = scan.names.find((/** @type {{name: string}} */ job) => job.name.endsWith('Broken'));
-    broken.failed_jobs = 3;
+    scan.names.find((/** @type {{name: string}} */ job) => job.name.endsWith('Broken')).failed_jobs = 3;
     const list = await callApi('GET', '/queues?prefix=y-failing');
-    const status = { code: 'failed_jobs', needs_attention: true, detail: 'Some failed.' };
-    list.queues[0].status = status;
+    const detail = `Latest error: ${'insert into `users` values (?) '.repeat(6)}`;
+    const inStatus = (/** @type {string} */ name, /** @type {string} */ code) => ({
+      ...list.queues[0],
+      name,
+      failed_jobs: 3,
+      oldest_age_s: 310,
+      status: { code, needs_attention: true, detail },
+    });
+    const failed = ['y-failing', 'y-b', 'y-c', 'y-d'].map((name) => inStatus(name, 'failed_jobs'));
+    list.queues = [...failed, inStatus('y-mail', 'no_workers')];
     await page.route('**/v1/queues?*', (route) => route.fulfill({ json: list }));
     await page.route('**/y-failing/names', (route) => route.fulfill({ json: scan }));
+    await page.setViewportSize({ width: 360, height: 740 });
     await page.goto(nodes[0]);
-    const shows = (/** @type {string} */ text) =>
-      page.locator('.attention li', { hasText: `y-failing failed jobs ${text}` }).waitFor();
-    await shows(`Failed jobs include ${broken.name}. Some failed.`);
-    status.detail = `The jobs named ${broken.name} failed.`;
-    await shows(status.detail);
+    const lines = page.locator('.attention li');
+    await lines.filter({ hasText: 'Broken' }).waitFor();
+    assert.equal(await lines.first().locator('.tag.bad').innerText(), 'no workers');
+    assert.deepEqual(
+      (await lines.filter({ hasText: /^y-/ }).allInnerTexts()).map((text) => text.trim()),
+      [
+        'y-mail no workers 2 waiting, up to 5 min',
+        'y-failing 3 failed jobs Broken',
+        'y-b 3 failed jobs',
+        'y-c 3 failed jobs',
+        'y-d 3 failed jobs',
+      ],
+    );
   });
 
   browserTest('a chart draws neither the time before the first activity nor the incomplete step', async (page) => {

@@ -207,7 +207,7 @@ browserTest('user input is rendered as text', async () => {
   assert.equal(await page.locator('img[src=x], main script, main b, main i').count(), 0);
 });
 
-browserTest('the list of queues first shows the queues that need attention, with the reason', async () => {
+browserTest('the list of queues first shows the queues that need attention, and leads to the reason', async () => {
   await callApi('PUT', '/queues/ledger', {
     per_key: { ordered: true },
     retry_delay_s: 3_600,
@@ -217,11 +217,11 @@ browserTest('the list of queues first shows the queues that need attention, with
   await fail('ledger', 'deadlock');
   await visit('queues?prefix=ledger');
   const attention = page.getByRole('region', { name: 'Needs attention' });
-  await attention.getByText(/Key "<b>ann<.b>" is blocked behind msg_\d+, which failed .deadlock./).waitFor();
+  await attention.getByText(/blocked by key 1 waiting/).waitFor();
   await page.getByRole('row', { name: 'ledger' }).getByText('blocked by key').waitFor();
   await attention.getByRole('link', { name: 'ledger' }).click();
   await page.getByRole('heading', { name: 'ledger' }).waitFor();
-  await shows(/is blocked behind/);
+  await shows(/Key "<b>ann<.b>" is blocked behind msg_\d+, which failed .deadlock./);
 });
 
 browserTest('dead letters count for their source, and one cause is retried in three clicks', async () => {
@@ -254,7 +254,7 @@ browserTest('in-flight messages are listed with the longest-running first', asyn
     await callApi('POST', `/queues/${queue}/pull`, { timeout_s: 600 });
   }
   await visit('queues', nodes[2]);
-  await link('In flight').click();
+  await link('Running').click();
   const rows = page.locator('tbody tr');
   await rows.nth(1).waitFor();
   assert.match((await rows.allTextContents()).join(), /slow.*127\.0\.0\.1.*quick/);

@@ -69,16 +69,18 @@ function triageTests(browserTest, nodes) {
   });
 
   browserTest(
-    'on a phone, the first page shows the whole error of a queue in trouble, and past throughput',
+    'on a phone, the first page shows past throughput, and leads to the error of a queue in trouble',
     async (page) => {
       await failing('t-proxy', {}, [ERROR_PAGE]);
       await page.setViewportSize(PHONE);
       await visit(page, '');
       const line = region(page, 'Needs attention').getByRole('listitem').filter({ hasText: 't-proxy' });
       await line.locator('.tag.bad', { hasText: 'dropping' }).waitFor();
-      await shows(line, 'HTTP 502: Bad Gateway');
+      await shows(line, '1 job lost in the last hour');
       assert.ok(await line.evaluate((item) => item.scrollWidth <= item.clientWidth));
       await shows(page.locator('.legend'), /^lost [1-9]/);
+      await line.getByRole('link').click();
+      await shows(page.locator('p.health'), 'HTTP 502: Bad Gateway');
     },
   );
 
@@ -110,7 +112,7 @@ function triageTests(browserTest, nodes) {
         await shows(page, note);
         await shows(region(page, 'Lost jobs'), '9 dropped in t-old');
         await shows(page.locator('.queues [data-label=dropped]'), '–');
-        await page.locator('.tile', { hasText: '–sent' }).waitFor();
+        await page.locator('.tile', { hasText: '–dispatched' }).waitFor();
         isOwnNode = false;
       }
       await page.unrouteAll({ behavior: 'ignoreErrors' });

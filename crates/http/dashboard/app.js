@@ -21,7 +21,7 @@ const NAMES = {
   queues: 'Queues',
   failed: 'Failed',
   search: 'Search',
-  busy: 'In flight',
+  busy: 'Running',
   schedules: 'Schedules',
   cluster: 'Cluster',
 };
@@ -77,7 +77,7 @@ function Page({ cluster, activity, isStale }) {
     return html`<${Lazy} key=${name} its="QueuePage" title=${name} name=${name} rest=${rest.slice(1)} cluster=${cluster} />`;
   if (page === 'messages' && name)
     return html`<${Lazy} key=${name} its="MessageByIdPage" title="Job" id=${name} cluster=${cluster} />`;
-  if (page === 'busy') return html`<${Lazy} its="BusyPage" title="In flight" cluster=${cluster} />`;
+  if (page === 'busy') return html`<${Lazy} its="BusyPage" title="Running" cluster=${cluster} />`;
   if (page === 'schedules') return html`<${Lazy} its="SchedulesPage" title="Schedules" />`;
   if (page === 'cluster') return html`<${Lazy} its="ClusterPage" title="Cluster" cluster=${cluster} />`;
   return html`<h1>Page not found</h1><p><a href=${to(['queues'])}>All queues</a></p>`;

@@ -36,14 +36,11 @@ export async function loadTrend(range, signal) {
  * Lists the queues that have failed jobs, most first. No request is sent unless `totals` has failed
  * jobs, because earlier releases do not count them and would refuse this sort order.
  * @param {import('../types.js').Totals | undefined} totals
- * @param {number} limit
  * @param {AbortSignal} signal
  */
-export async function listByFailedJobs(totals, limit, signal) {
+async function listByFailedJobs(totals, signal) {
   if (!totals?.failed_jobs) return [];
-  const { queues } = /** @type {Queues} */ (
-    await request('GET', `/queues?sort=failed_jobs&limit=${limit}`, { signal })
-  );
+  const { queues } = /** @type {Queues} */ (await request('GET', '/queues?sort=failed_jobs&limit=20', { signal }));
   return queues.filter((queue) => queue.failed_jobs);
 }
 
@@ -56,7 +53,7 @@ export async function loadActivity(signal) {
   const list = async (query) => (await request('GET', `/queues?${query}`, { signal })).queues;
   // The second list also covers the shards and feature levels that do not record the latest failure.
   const [trend, byFailures] = await Promise.all([loadTrend('1h', signal), list('sort=failures&limit=20')]);
-  const byFailedJobs = await listByFailedJobs(trend?.totals, 20, signal);
+  const byFailedJobs = await listByFailedJobs(trend?.totals, signal);
   const failing = [
     ...new Map([...byFailures, ...byFailedJobs, ...(trend?.queues ?? [])].map((queue) => [queue.name, queue])).values(),
   ]

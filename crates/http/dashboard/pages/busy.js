@@ -17,8 +17,8 @@ const SHOWN = 100;
 /** @param {{cluster?: import('../types.js').Cluster}} props */
 export function BusyPage({ cluster }) {
   const isWorkers = route.value.path[1] === 'workers';
-  return html`<h1>In flight</h1>
-    <nav class="tabs" aria-label="In flight">
+  return html`<h1>Running</h1>
+    <nav class="tabs" aria-label="Running">
       <a href=${to(['busy'])} aria-current=${isWorkers ? undefined : 'page'}>Jobs</a>
       <a href=${to(['busy', 'workers'])} aria-current=${isWorkers ? 'page' : undefined}>Workers</a>
     </nav>
@@ -38,7 +38,7 @@ function InFlight({ cluster }) {
   return html`<p>Jobs that workers are processing, longest-running first. A job that times out returns to its queue.</p>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
-    ${data && messages.length === 0 && html`<${Empty}>No jobs are in flight. <a href=${to(['queues'], { sort: 'oldest' })}>Show the oldest backlogs</a><//>`}
+    ${data && messages.length === 0 && html`<${Empty}>No jobs are running. <a href=${to(['queues'], { sort: 'oldest' })}>Show the oldest backlogs</a><//>`}
     ${
       messages.length > 0 &&
       html`<table class="list busy">

@@ -48,7 +48,7 @@ function DeleteQueue({ queue, close }) {
       <p>This deletes the queue’s settings, statistics and job history${
         total > 0 &&
         html`, and <strong>${plural(total, 'job')}</strong>, including
-        any in flight`
+        any that are running`
       }. <strong>This cannot be undone.</strong> It remains a plain tube while beanstalkd clients use or watch it.</p>
       <${Field} label=${`Type ${name} to confirm`}>
         <input required autofocus autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} />

@@ -7,7 +7,6 @@ import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { count, plural } from '../text.js';
 import { html, useState } from '../ui.js';
-import { listByFailedJobs } from './activity.js';
 import { Causes } from './causes.js';
 import { ExpiredJobs, Resolve } from './resolve.js';
 import { failedJobsLink } from './status.js';
@@ -22,10 +21,13 @@ async function load(signal) {
   /** @type {(query: string) => Promise<Queues>} */
   const list = (query) => request('GET', `/queues?${query}`, { signal });
   const [first, attention] = await Promise.all([list('limit=1'), list('needs_attention=true')]);
+  // Earlier releases count no failed jobs, and refuse this order.
+  const hasAny = first.totals.failed_jobs || first.totals.expired_failed_jobs;
+  const { queues } = hasAny ? await list('sort=failed_jobs&limit=100') : { queues: [] };
   return {
     ...first,
-    queues: await listByFailedJobs(first.totals, 100, signal),
-    expired: attention.queues.filter((queue) => queue.expired_failed_jobs),
+    queues: queues.filter((queue) => queue.failed_jobs),
+    expired: queues.filter((queue) => queue.expired_failed_jobs),
     unrecorded: attention.queues.filter((queue) => queue.status?.code === 'unrecorded_failures'),
   };
 }
@@ -57,6 +59,10 @@ export function FailedQueuesPage() {
   const total = data?.totals.failed_jobs ?? 0;
   const unlisted = (data?.queues ?? []).reduce((rest, queue) => rest - (queue.failed_jobs ?? 0), total);
   const expired = data?.totals.expired_failed_jobs ?? 0;
+  const unlistedExpired = (data?.expired ?? []).reduce(
+    (rest, queue) => rest - (queue.expired_failed_jobs ?? 0),
+    expired,
+  );
   const isEmpty = total === 0 && expired === 0 && data?.unrecorded.length === 0;
   const dead = data ? data.totals.buried + (data.totals.ready_dead_letters ?? 0) : 0;
   return html`<div class="title">
@@ -68,7 +74,8 @@ export function FailedQueuesPage() {
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
     <div>${data?.expired.map((queue) => html`<${ExpiredJobs} key=${queue.name} queue=${queue} open=${setPlan} />`)}</div>
-    <div>${data?.unrecorded.map(({ name, status }) => html`<p key=${name} class="health bad"><a href=${to(['queues', name])}>${name}</a>: ${withCode(status?.detail ?? '')}</p>`)}</div>
+    ${unlistedExpired > 0 && html`<p class="quiet">Not listed: ${plural(unlistedExpired, 'expired failed job')} in other queues.</p>`}
+    <div>${data?.unrecorded.map(({ name, status }) => html`<p key=${name} class="health warn"><a href=${to(['queues', name])}>${name}</a>: ${withCode(status?.detail ?? '')}</p>`)}</div>
     ${
       isEmpty &&
       html`<${Empty}>

@@ -59,7 +59,7 @@ export function KeysPage({ queue: { name, ready, failed_jobs: failedJobs } }) {
       <thead>
         <tr>
           <th scope="col">Key</th><th scope="col" class="number">Ready</th><th scope="col" class="number">Share of backlog</th>
-          <th scope="col" class="number">In flight</th><th scope="col">Next job</th><th scope="col"><span class="hidden">Actions</span></th>
+          <th scope="col" class="number">Running</th><th scope="col">Next job</th><th scope="col"><span class="hidden">Actions</span></th>
         </tr>
       </thead>
       <tbody>
@@ -68,7 +68,7 @@ export function KeysPage({ queue: { name, ready, failed_jobs: failedJobs } }) {
             <th scope="row"><a href=${messages(key.key, 'ready')}>${key.key}</a>${key.full && html` <span class="tag">full at ${count(key.messages ?? 0)}</span>`}</th>
             <td class="number" data-label="ready">${count(key.waiting)}</td>
             <td class="number" data-label="of backlog">${Math.round((100 * key.waiting) / Math.max(ready, key.waiting, 1))}%</td>
-            <td class="number" data-label="in flight"><a href=${messages(key.key, 'in_flight')}>${count(key.in_flight)}</a></td>
+            <td class="number" data-label="running"><a href=${messages(key.key, 'in_flight')}>${count(key.in_flight)}</a></td>
             <td>${key.blocked ? html`<span class="tag">${LIMITS[key.blocked_by ?? ''] ?? 'blocked by an earlier job'}</span>` : key.waiting ? 'can start' : 'none ready'}</td>
             <td class="actions">
               ${Boolean(failedJobs) && html`<a href=${messages(key.key, 'failed')}>Failed jobs</a>`}

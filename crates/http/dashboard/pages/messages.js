@@ -27,7 +27,7 @@ import { holder } from './worker.js';
 const STATES = [
   ['ready', 'Ready'],
   ['delayed', 'Delayed'],
-  ['in_flight', 'In flight'],
+  ['in_flight', 'Running'],
   ['failed', 'Failed jobs'],
   ['dead', 'Dead letters'],
 ];
@@ -384,7 +384,7 @@ export function StateTag({ message }) {
       : (finished.resolution ?? outcome(finished))
     : isDead
       ? 'dead'
-      : state?.replace('_', ' ');
+      : state?.replace('in_flight', 'running');
   const tone = ['failed', 'dropped', 'expired'].includes(text ?? '') ? 'bad' : isDead ? 'warn' : '';
   return html`<span class=${`tag ${tone}`}>${text}</span>`;
 }
@@ -403,7 +403,7 @@ function Nothing({ state, data, filter, name, managed }) {
   const texts = {
     ready: managed ? 'No ready jobs. Use “Send a job” to add one.' : 'No ready jobs.',
     delayed: 'No delayed jobs.',
-    in_flight: 'No jobs are in flight.',
+    in_flight: 'No jobs are running.',
     dead: 'No dead letters. Jobs appear here when they are buried or exhaust their retries.',
   };
   const later = html` <a href=${to(['queues', name, 'messages'], { state: 'delayed' })}>Show pending retries</a>`;

@@ -120,13 +120,14 @@ function Verdict({ list, hasFailed, cluster }) {
 function Tiles({ totals, trend, mayHaveFailedJobs, hasOnlyTubes, mayHaveTubes }) {
   const { failed_jobs: failed, expired_failed_jobs: expired } = totals;
   const dead = totals.buried + (totals.ready_dead_letters ?? 0);
-  const sent = trend?.series && !trend.silent_groups ? count(sum(trend.series, 'sent')) : DASH;
+  const isSentKnown = trend?.series && !trend.silent_groups;
+  const sent = isSentKnown ? `${count(sum(trend.series, 'sent'))}${mayHaveTubes ? '+' : ''}` : DASH;
   return html`<ul class="tiles totals">
-    <${Tile} label="ready now" value=${count(backlog(totals))} hint="Waiting for a worker" />
-    <${Tile} label="in flight now" value=${count(totals.in_flight)} href=${to(['busy'])} hint="Being processed by workers" />
-    ${!hasOnlyTubes && html`<${Tile} label=${mayHaveTubes ? 'sent last hour, without tubes' : 'sent in the last hour'} value=${sent} hint="Jobs sent to a plain tube are not counted, even if it is converted later" />`}
-    ${(mayHaveFailedJobs || Boolean(failed)) && html`<${Tile} label="failed jobs, unresolved" value=${count(failed)} href=${to(['failed'])} tone=${failed ? 'bad' : ''} hint="Given up by their framework. Only queues with history count them." />`}
-    ${Boolean(expired) && html`<${Tile} label="expired failed jobs" value=${count(expired)} href=${to(['failed'])} tone="bad" />`}
+    <${Tile} label="ready to run" value=${count(backlog(totals))} hint="Waiting for a worker" />
+    <${Tile} label="running now" value=${count(totals.in_flight)} href=${to(['busy'])} hint="Being processed by workers" />
+    ${!hasOnlyTubes && html`<${Tile} label="dispatched in the last hour" value=${sent} hint="A + means that jobs sent to plain tubes are not counted" />`}
+    ${(mayHaveFailedJobs || Boolean(failed)) && html`<${Tile} label="failed jobs" value=${count(failed)} href=${to(['failed'])} tone=${failed ? 'bad' : ''} hint="Given up by their framework, and not yet retried or dismissed. Only queues with history count them." />`}
+    ${Boolean(expired) && html`<${Tile} label="expired failed jobs" value=${count(expired)} href=${to(['failed'])} />`}
     ${dead > 0 && html`<${Tile} label="dead letters now" value=${count(dead)} href=${to(['search'], { state: 'dead' })} tone="warn" hint="Buried, or in a dead-letter queue" />`}
   </ul>`;
 }

@@ -46,8 +46,7 @@ export function QueuePage({ name, rest, cluster }) {
   const tab = (/** @type {string} */ its, /** @type {string} */ text, query = {}) =>
     html`<a href=${to(['queues', name, ...(its ? [its] : [])], query)} aria-current=${page === its ? 'page' : undefined}>${text}</a>`;
   const queue = data?.queue;
-  const firstState =
-    queue?.failed_jobs || queue?.expired_failed_jobs ? 'failed' : queue && deadLetters(queue) ? 'dead' : 'ready';
+  const firstState = queue?.failed_jobs ? 'failed' : queue && deadLetters(queue) ? 'dead' : 'ready';
   const isPlain = queue?.managed === false;
   const FailedPage = isPlain ? Plain : FailedJobsPage;
   const ListPage = route.value.query.get('state') === 'failed' ? FailedPage : MessagesPage;
@@ -121,13 +120,13 @@ function Overview({ stats: { queue, totals, per_minute: rates, wait, run }, agai
     <ul class="tiles">
       ${lost('dropped', 'Discarded after their last failure, since the queue was created')}
       ${lost('expired', 'Discarded by retention, since the queue was created')}
-      <${Tile} label="ready now" value=${count(backlog(queue))} href=${inState('ready')} hint="Waiting for a worker" />
+      <${Tile} label="ready to run" value=${count(backlog(queue))} href=${inState('ready')} hint="Waiting for a worker" />
       <${Tile} label="workers now" value=${workerCount(queue)} hint="Waiting, polling or working, on all nodes" />
       <${Tile} label="longest wait now" value=${span(longestWait(queue))} hint="How long a ready job has been waiting" />
       <${Tile} label="delayed now" value=${count(queue.delayed)} href=${inState('delayed')} hint="Scheduled for later delivery" />
-      <${Tile} label="in flight now" value=${count(queue.in_flight)} href=${inState('in_flight')} hint="Being processed by workers" />
-      ${showsFailedJobs(queue) && html`<${Tile} label="failed jobs, unresolved" value=${count(queue.failed_jobs)} href=${inState('failed')} tone=${queue.failed_jobs ? 'bad' : ''} hint="Given up by their framework" />`}
-      ${Boolean(queue.expired_failed_jobs) && html`<${Tile} label="expired failed jobs" value=${count(queue.expired_failed_jobs)} href=${inState('failed')} tone="bad" />`}
+      <${Tile} label="running now" value=${count(queue.in_flight)} href=${inState('in_flight')} hint="Being processed by workers" />
+      ${showsFailedJobs(queue) && html`<${Tile} label="failed jobs" value=${count(queue.failed_jobs)} href=${inState('failed')} tone=${queue.failed_jobs ? 'bad' : ''} hint="Given up by their framework, and not yet retried or dismissed" />`}
+      ${Boolean(queue.expired_failed_jobs) && html`<${Tile} label="expired failed jobs" value=${count(queue.expired_failed_jobs)} href=${inState('failed')} />`}
       ${showsDeadLetters(queue) && html`<${Tile} label="dead letters now" value=${count(dead)} href=${inState('dead')} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />`}
     </ul>
     ${
@@ -167,7 +166,7 @@ function Pause({ name, close }) {
   };
   return html`<${Dialog} title=${`Pause ${name}`} close=${close}>
     <form onSubmit=${pause}>
-      <p>A paused queue accepts jobs but delivers none. Jobs in flight are unaffected.</p>
+      <p>A paused queue accepts jobs but delivers none. Running jobs are unaffected.</p>
       <${Field} label="Duration" hint="Such as 15 min. Leave empty to pause until resumed.">
         <input ...${DURATION_INPUT} autofocus value=${duration}
           onInput=${(/** @type {any} */ event) => setDuration(event.target.value)} />

@@ -119,7 +119,7 @@ const COLUMNS = [
     text: (queue) => millis(queue.wait?.p50_ms),
     isNeeded: (queue) => queue.wait,
   },
-  { label: 'In flight', period: 'now', value: (queue) => queue.in_flight, link: inState('in_flight') },
+  { label: 'Running', period: 'now', value: (queue) => queue.in_flight, link: inState('in_flight') },
   { label: 'Delayed', period: 'now', value: (queue) => queue.delayed, link: inState('delayed') },
   {
     label: 'Failed jobs',
@@ -134,7 +134,6 @@ const COLUMNS = [
     period: 'unresolved',
     ...managedCount((queue) => queue.expired_failed_jobs),
     link: inState('failed'),
-    isAlarming: (queue) => queue.expired_failed_jobs,
   },
   { label: 'Dead', period: 'now', value: deadLetters, link: inState('dead'), isNeeded: deadLetters },
   { label: 'Failed attempts', period: 'last hour', ...managedCount(failedAttemptsLastHour), link: failuresLink },

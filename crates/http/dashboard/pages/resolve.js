@@ -93,7 +93,7 @@ function effectOf({ verb, expired, ids, filter }) {
 /** @param {{queue: import('../types.js').Summary, open: (plan: Plan) => void}} props */
 export function ExpiredJobs({ queue: { name, expired_failed_jobs: expired }, open }) {
   if (!expired) return null;
-  return html`<p class="health bad">
+  return html`<p class="health neutral">
     <strong>${plural(expired, 'failed job')} of ${name} expired from history unresolved.</strong> Check your framework’s own
     list, such as <code>php artisan queue:failed</code>.${' '}
     <${Act} kind="small" queue=${name} does=${() => open({ queue: name, verb: 'dismiss', expired: true })}>Dismiss expired…<//>

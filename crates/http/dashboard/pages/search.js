@@ -16,7 +16,7 @@ import { messageLink, useRows } from './triage.js';
 
 const STATES = {
   '': 'any',
-  in_flight: 'in flight',
+  in_flight: 'running',
   ready: 'ready',
   delayed: 'delayed',
   dead: 'dead',

@@ -6,28 +6,37 @@ import { useLive } from '../live.js';
 import { withCode } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
-import { count } from '../text.js';
+import { count, cut, plural, span } from '../text.js';
 import { html } from '../ui.js';
 
 /** @typedef {import('../types.js').Status} Status */
 /** @typedef {import('../types.js').Summary} Summary */
-/** One line under "Needs attention". @typedef {{name: string, href: string, tag: string, tone: string, detail: string}} Concern */
+/** One line under "Needs attention". @typedef {{name: string, href: string, tag: string, tone: string, detail: string, status?: Status}} Concern */
 /** A job name that has unresolved failed jobs. @typedef {{queue: string, name: string}} FailedName */
 
 const SHOWN = 5;
-const NAMES_SHOWN = 2;
+const KEY_LENGTH_MAX = 20;
 
-/** The statuses in which work is being lost or is not getting done, the worst first. */
-const SEVERE = [
-  'dropping',
-  'receiver_stopped',
-  'receiver_failing',
-  'failed_jobs',
-  'unrecorded_failures',
-  'failing',
+/** The statuses in which a queue delivers or accepts no jobs. */
+const STOPPED = [
+  'no_workers',
+  'workers_inactive',
+  'workers_unknown',
   'stalled',
+  'receiver_stopped',
+  'outgoing_paused',
   'full',
+  'paused',
 ];
+
+/** The statuses in which jobs are failing now. */
+const FAILING = ['dropping', 'receiver_failing', 'failing'];
+
+/** The statuses that are listed first, in this order. */
+const URGENT = [...STOPPED, ...FAILING, 'failed_jobs', 'unrecorded_failures'];
+
+/** The statuses that are shown in red. A pause is not, because somebody chose it. */
+const SEVERE = [...STOPPED, ...FAILING].filter((code) => code !== 'paused');
 
 /**
  * Ready messages, without the dead letters of other queues.
@@ -79,9 +88,12 @@ export const hasName = (text) => (/** @type {Summary} */ queue) =>
 export const tone = ({ code, needs_attention: needsAttention }) =>
   needsAttention ? (SEVERE.includes(code) ? 'bad' : 'warn') : '';
 
+/** The reason for a status, as plain text. @param {Status} status */
+const explanation = ({ detail }) => brief(detail, Infinity).replaceAll('`', '');
+
 /** @param {{status: Status}} props */
 const Tag = ({ status }) =>
-  html`<span class=${`tag ${tone(status)}`} title=${status.detail.replaceAll('`', '')}>${status.code.replaceAll('_', ' ')}</span>`;
+  html`<span class=${`tag ${tone(status)}`} title=${explanation(status)}>${status.code.replaceAll('_', ' ')}</span>`;
 
 /** A pause has a tag of its own. @param {{status?: Status}} props */
 export const StatusTag = ({ status }) =>
@@ -89,45 +101,62 @@ export const StatusTag = ({ status }) =>
 
 /** Busy workers come last, because the cause is in another queue. @param {Summary} queue */
 const rank = ({ status }) =>
-  SEVERE.indexOf(status?.code ?? '') + 1 || SEVERE.length + (status?.code === 'workers_busy' ? 2 : 1);
+  URGENT.indexOf(status?.code ?? '') + 1 || URGENT.length + (status?.code === 'workers_busy' ? 2 : 1);
 
 /** @param {{status?: Status}} queue */
-const isListedAsFlood = ({ status }) => status?.flooding_key !== undefined && !SEVERE.includes(status.code);
+const hasStopped = ({ status }) => STOPPED.includes(status?.code ?? '');
+
+/** @param {{status?: Status}} queue */
+const isUrgent = ({ status }) => URGENT.includes(status?.code ?? '');
+
+/** @param {{status?: Status}} queue */
+const isListedAsFlood = (queue) => queue.status?.flooding_key !== undefined && !isUrgent(queue);
+
+/** Names the class that fails most, without its namespace. @param {FailedName[]} failedNames */
+function describeClasses([first, ...rest]) {
+  if (!first) return '';
+  const name = first.name.replace(/^.*\\(?=.)/, '');
+  return rest.length > 0 ? `${name} and ${count(rest.length)} more` : name;
+}
 
 /**
- * Adds the names of a queue's failed jobs to its status, unless the status already has one.
+ * Returns a few words that fit beside a queue's status on a phone. The queue's page has the reason.
  * @param {Summary} queue
  * @param {FailedName[]} failedNames
  */
-function withFailedNames(queue, failedNames) {
-  const { status } = queue;
-  const names = failedNames.filter((job) => job.queue === queue.name).map((job) => job.name);
-  if (status?.code !== 'failed_jobs' || names.length === 0) return queue;
-  if (names.some((name) => status.detail.includes(` ${name} `))) return queue;
-  const detail = `Failed jobs include ${names.slice(0, NAMES_SHOWN).join(' and ')}. ${status.detail}`;
-  return { ...queue, status: { ...status, detail } };
+function summarize(queue, failedNames) {
+  const { name, status, dropped_last_hour: dropped } = queue;
+  if (status?.code === 'failed_jobs') return describeClasses(failedNames.filter((job) => job.queue === name));
+  if (status?.code === 'unrecorded_failures') return 'convert it to record them';
+  if (status?.code === 'dropping' && dropped) return `${plural(dropped, 'job')} lost in the last hour`;
+  if (isListedAsFlood(queue)) return `mostly jobs of “${cut(status?.flooding_key ?? '', KEY_LENGTH_MAX)}”`;
+  if (!backlog(queue)) return '';
+  return `${count(backlog(queue))} waiting, up to ${span(longestWait(queue), 1)}`;
 }
 
-/** @param {Summary} queue @returns {Concern[]} */
-function concernsOf({ name, status }) {
+/** @param {Summary} queue @param {FailedName[]} failedNames @returns {Concern[]} */
+function concernsOf(queue, failedNames) {
+  const { name, status, failed_jobs: failed } = queue;
   if (!status) return [];
-  const page = isListedAsFlood({ status }) ? ['keys'] : [];
-  const href = status.code === 'failed_jobs' ? failedJobsLink(name) : to(['queues', name, ...page]);
-  return [{ name, href, tag: status.code.replaceAll('_', ' '), tone: tone(status), detail: status.detail }];
+  const hasFailedJobs = status.code === 'failed_jobs';
+  const page = isListedAsFlood(queue) ? ['keys'] : [];
+  const href = hasFailedJobs ? failedJobsLink(name) : to(['queues', name, ...page]);
+  const tag = hasFailedJobs && failed ? plural(failed, 'failed job') : status.code.replaceAll('_', ' ');
+  return [{ name, href, tag, tone: tone(status), detail: summarize(queue, failedNames), status }];
 }
 
-/** Lists concerns. Those with the same text, as when all workers stop, share a line. @param {Concern[]} concerns */
+/** Each queue has its own line. Other concerns share one if they have the same text. @param {Concern[]} concerns */
 function lines(concerns) {
   /** @type {Map<string, Concern[]>} */
   const groups = new Map();
   for (const concern of concerns) {
-    const text = `${concern.tag} ${concern.detail}`;
-    groups.set(text, [...(groups.get(text) ?? []), concern]);
+    const key = concern.status ? concern.name : `${concern.tag} ${concern.detail}`;
+    groups.set(key, [...(groups.get(key) ?? []), concern]);
   }
   return [...groups.values()].map((group) => {
     const [first] = group;
     const links = group.map(({ name, href }, i) => html`${i > 0 && ', '}<a href=${href}>${name}</a>`);
-    return html`<li key=${`${first.name} ${first.tag}`}>
+    return html`<li key=${`${first.name} ${first.status?.code ?? first.tag}`} title=${first.status && explanation(first.status)}>
       ${links} <span class=${`tag ${first.tone}`}>${first.tag}</span> ${withCode(brief(first.detail, Infinity))}
     </li>`;
   });
@@ -145,22 +174,30 @@ export function useAttention(prefix = '') {
 
 /**
  * Shows what needs attention, or else `children`. Each kind of concern has its own limit, so that
- * many failing queues cannot hide a node or a tenant.
+ * many queues with one problem cannot hide a different one.
  * @param {{data?: import('../types.js').Queues, name?: string, nodes?: Concern[], others?: Concern[], failedNames?: FailedName[], children?: unknown}} props
  */
 export function Attention({ data, name = '', nodes = [], others = [], failedNames = [], children }) {
-  const all = (data?.queues ?? []).filter(hasName(name)).map((queue) => withFailedNames(queue, failedNames));
-  const floods = all.filter(isListedAsFlood).flatMap(concernsOf);
-  const [queues, more] = useShowMore(all.filter((queue) => !isListedAsFlood(queue)).flatMap(concernsOf), SHOWN);
+  const all = (data?.queues ?? []).filter(hasName(name)).flatMap((queue) => concernsOf(queue, failedNames));
+  const floods = all.filter(isListedAsFlood);
+  const rest = all.filter((concern) => !hasStopped(concern) && !isListedAsFlood(concern));
+  const [stopped, moreStopped] = useShowMore(all.filter(hasStopped), SHOWN);
+  const [queues, more] = useShowMore(rest, SHOWN);
   const [someOthers, moreOthers] = useShowMore([...floods, ...others], SHOWN);
   const isSevere = (/** @type {Concern} */ concern) => concern.tone === 'bad';
-  // A flood precedes the milder concerns, because it often causes them.
-  const concerns = [...nodes, ...queues.filter(isSevere), ...someOthers, ...queues.filter((its) => !isSevere(its))];
+  const concerns = [
+    ...stopped,
+    ...nodes,
+    ...queues.filter(isUrgent),
+    // A flood precedes the milder concerns, because it often causes them.
+    ...someOthers,
+    ...queues.filter((concern) => !isUrgent(concern)),
+  ];
   if (concerns.length === 0 && !data?.silent_groups) return children;
   return html`<section class=${`health attention ${concerns.some(isSevere) ? 'bad' : 'warn'}`} aria-label="Needs attention">
     <h2>Needs attention</h2>
     <ul>${lines(concerns)}</ul>
-    ${more || moreOthers || (data?.queues.length === 100 && html`<small>Only the 100 with the longest wait are listed.</small>`)}
+    ${moreStopped || more || moreOthers || (data?.queues.length === 100 && html`<small>Only the 100 with the longest wait are listed.</small>`)}
     ${data?.silent_groups?.map((shard) => html`<p>Shard ${shard} did not report the status of its queues.</p>`)}
   </section>`;
 }

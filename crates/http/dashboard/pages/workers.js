@@ -38,7 +38,7 @@ export function WorkersPage({ queue }) {
         <tr>
           <th scope="col">Worker</th><th scope="col">Protocol</th><th scope="col">Queues</th>
           <th scope="col" class="number">Waiting</th><th scope="col" class="number">Polling</th>
-          <th scope="col" class="number">In flight</th><th scope="col">Holds</th>
+          <th scope="col" class="number">Running</th><th scope="col">Holds</th>
         </tr>
       </thead>
       <tbody>${workers.map((active) => html`<${Row} key=${JSON.stringify(active.worker)} active=${active} />`)}</tbody>
@@ -56,7 +56,7 @@ function Row({ active: { worker, queues, waiting, polling, in_flight: inFlight, 
     <td class="wrap">${queues.map((name, i) => html`${i > 0 && ', '}<a href=${to(['queues', name])}>${name}</a>`)}</td>
     <td class="number" data-label="waiting" title="Connections that wait for a job">${count(waiting)}</td>
     <td class="number" data-label="polling" title="Connections that have polled in the last minute">${count(polling)}</td>
-    <td class="number" data-label="in flight">${count(inFlight)}</td>
+    <td class="number" data-label="running">${count(inFlight)}</td>
     <td class=${inFlight ? '' : 'nothing'}>
       ${shown.map(
         ({ id, queue, since, running_ms: running }) => html`<div key=${id}>
