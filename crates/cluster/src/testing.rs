@@ -72,7 +72,7 @@ impl Identity for MemoryIdentity {
     }
 }
 
-/// A [`Disk`] whose free space the test controls.
+/// A [`Disk`] whose free space and damage the test controls.
 #[derive(Debug)]
 pub struct MemoryDisk {
     free: AtomicU64,
@@ -99,6 +99,11 @@ impl MemoryDisk {
     /// Sets the free space that the disk reports.
     pub fn set_free(&self, bytes: u64) {
         self.free.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Records damage, as if a scrub had found it.
+    pub fn record_damage(&self, description: &str) {
+        self.scrub_record.lock().damage = Some(description.to_owned());
     }
 
     /// The number of calls to [`Disk::compact`] so far.
@@ -140,7 +145,8 @@ impl Disk for MemoryDisk {
     }
 
     fn scrub(&self) -> BoxFuture<'static, ScrubOutcome> {
-        Box::pin(async { ScrubOutcome::Intact })
+        let damage = self.scrub_record().damage;
+        Box::pin(async { damage.map_or(ScrubOutcome::Intact, ScrubOutcome::Damaged) })
     }
 
     fn oldest_write_age(&self) -> Option<Duration> {

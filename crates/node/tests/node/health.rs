@@ -303,3 +303,62 @@ fn status_and_errors_say_why_a_member_is_unreachable() {
         (names && refused.contains("no majority")).then_some(())
     });
 }
+
+/// Starts three nodes and drains a follower. Returns the cluster and that follower.
+fn start_with_drained_follower() -> (Cluster, &'static str) {
+    let mut cluster = Cluster::with_timers(&ALL, Timers::Tolerant);
+    cluster.start_all();
+    cluster.wait_ready(&ALL);
+    let leader = cluster.wait_leader(&ALL);
+    let drained = if leader == "n1" { "n2" } else { "n1" };
+    cluster.block_on(drained, cluster.node(drained).cluster().drain());
+    (cluster, drained)
+}
+
+/// Waits until every running node lists exactly the members in `absent` as not present.
+fn wait_absent(cluster: &Cluster, absent: &[&str]) {
+    cluster.wait(&format!("all to miss only {absent:?}"), |cluster| {
+        let agrees = |name: &String| {
+            let members = cluster.status(name).members;
+            let missing = members.iter().filter(|member| !member.present);
+            missing.map(|member| &member.name).eq(absent)
+        };
+        cluster.running().iter().all(agrees).then_some(())
+    });
+}
+
+#[test]
+fn all_nodes_agree_that_a_drained_or_killed_voter_is_not_present() {
+    let (mut cluster, victim) = start_with_drained_follower();
+    wait_absent(&cluster, &[victim]);
+
+    cluster.kill(victim);
+    cluster.start(victim);
+    wait_absent(&cluster, &[]);
+
+    cluster.kill(victim);
+    wait_absent(&cluster, &[victim]);
+}
+
+#[test]
+fn the_tolerance_includes_a_drained_voter_unless_it_has_another_fault() {
+    let (cluster, drained) = start_with_drained_follower();
+    wait_absent(&cluster, &[drained]);
+    let wait_for_tolerance = |tolerance| {
+        cluster.wait(&format!("a tolerance of {tolerance}"), |cluster| {
+            let agrees = |name| {
+                let assessment = cluster.status(name).assessment;
+                let only_drained_may_stop = assessment.voters.iter().all(|voter| {
+                    let is_drained = voter.name == drained;
+                    voter.counts != is_drained && voter.may_stop == is_drained
+                });
+                assessment.failure_tolerance == Some(tolerance) && only_drained_may_stop
+            };
+            ALL.into_iter().all(agrees).then_some(())
+        });
+    };
+    wait_for_tolerance(1);
+
+    cluster.dir(drained).disk.set_free(1 << 20);
+    wait_for_tolerance(0);
+}

@@ -1,9 +1,9 @@
 //! Tests of nodes that join, replace a member or are removed. See design 12.4.
 
-use std::sync::Arc;
-
-use trellis_api::assessment::{Warning, WarningKind};
-use trellis_cluster::{FatalError, Identity as _, IdentityChange, Inspector};
+use trellis_api::assessment::WarningKind;
+use trellis_cluster::{
+    DiskThreshold, FatalError, Identity as _, IdentityChange, testing::MemoryDisk,
+};
 use trellis_harness::{
     Timers,
     nodes::{Cluster, SHORT_LEASE},
@@ -132,18 +132,6 @@ fn a_removal_does_not_rely_on_a_voter_that_has_just_stopped() {
     assert!(!cluster.status(followers[1]).draining);
 }
 
-struct DamagedData;
-
-impl Inspector for DamagedData {
-    fn warnings(&self) -> Vec<Warning> {
-        vec![Warning::new(
-            WarningKind::DataDamaged,
-            "a bad block",
-            "rebuild",
-        )]
-    }
-}
-
 #[test]
 fn the_only_intact_copy_is_not_removed_without_force() {
     let all = ["n1", "n2"];
@@ -153,17 +141,74 @@ fn the_only_intact_copy_is_not_removed_without_force() {
     cluster.wait_ready(&all);
     cluster.wait_voters("n1", 2);
     let members = cluster.node("n1").cluster().clone();
-    members.add_inspector(Arc::new(DamagedData));
-    cluster.wait("the warning", |cluster| {
-        let warnings = cluster.status("n1").assessment.warnings;
-        warnings
-            .into_iter()
-            .find(|warning| warning.is(WarningKind::DataDamaged))
+    cluster.dir("n1").disk.record_damage("a bad block");
+    cluster.wait("the hand-over and the warning", |cluster| {
+        let status = cluster.status("n2");
+        let mut warnings = status.assessment.warnings.iter();
+        (status.leads && warnings.any(|warning| warning.is(WarningKind::DataDamaged))).then_some(())
     });
     let result = cluster.block_on("n1", members.remove_member("n2", false));
     let reason = result.expect_err("a refusal").reason;
     assert!(reason.contains("only intact copy"), "{reason}");
     assert!(!cluster.status("n2").draining);
+}
+
+/// Starts five nodes, and applies `impair` to the disks of two followers. Returns the cluster, its
+/// leader and its followers, of which the first two do not count.
+fn start_with_two_bad_disks(impair: fn(&MemoryDisk)) -> (Cluster, String, Vec<&'static str>) {
+    let all = ["n1", "n2", "n3", "n4", "n5"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let followers: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+    for name in &followers[..2] {
+        impair(&cluster.dir(name).disk);
+    }
+    cluster.wait("only the other three to count", |cluster| {
+        let voters = cluster.status(&leader).assessment.voters;
+        let is_bad = |name: &str| followers[..2].contains(&name);
+        let is_judged = voters
+            .iter()
+            .all(|voter| voter.counts != is_bad(&voter.name));
+        (voters.len() == all.len() && is_judged).then_some(())
+    });
+    (cluster, leader, followers)
+}
+
+/// Without a healthy voter, half of the disks would be low, and the cluster would refuse all puts.
+#[test]
+fn beside_two_low_disks_only_a_low_voter_is_removed() {
+    // Disks that are barely low get a grace period, in which their nodes still serve clients.
+    let (cluster, leader, followers) =
+        start_with_two_bad_disks(|disk| disk.set_free(DiskThreshold::default().bytes - 1));
+    let (low, healthy) = (followers[0], followers[2]);
+    let members = cluster.node(&leader).cluster().clone();
+    let result = cluster.block_on(&leader, members.remove_member(healthy, false));
+    let reason = result.expect_err("a refusal").reason;
+    assert!(reason.contains(&format!("without {healthy}")), "{reason}");
+    assert!(!cluster.status(healthy).draining);
+    cluster.put(healthy, "the refusal has changed nothing");
+
+    let removed = cluster.block_on(&leader, members.remove_member(low, false));
+    assert!(removed.is_ok(), "{removed:?}");
+    cluster.wait_voters(&leader, 4);
+}
+
+#[test]
+fn removing_a_healthy_voter_beside_two_damaged_ones_needs_force() {
+    let (cluster, leader, followers) =
+        start_with_two_bad_disks(|disk| disk.record_damage("a bad block"));
+    let members = cluster.node(&leader).cluster().clone();
+    let result = cluster.block_on(&leader, members.remove_member(followers[2], false));
+    let reason = result.expect_err("a refusal").reason;
+    assert!(
+        reason.contains("has damaged data") && reason.contains("--force"),
+        "{reason}"
+    );
+
+    let forced = cluster.block_on(&leader, members.remove_member(followers[2], true));
+    assert!(forced.is_ok(), "{forced:?}");
 }
 
 #[test]
