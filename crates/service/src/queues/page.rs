@@ -28,7 +28,7 @@ pub enum QueueOrder {
     LastFailure,
     /// Most dead letters first.
     Dead,
-    /// Most unresolved failed jobs first.
+    /// Most unresolved failed jobs first, and among equals the most expired ones.
     FailedJobs,
 }
 
@@ -42,7 +42,9 @@ impl QueueOrder {
             Self::Name => queues.sort_by(|a, b| a.name.cmp(&b.name)),
             Self::Backlog => queues.sort_by_key(|queue| Reverse(queue.ready)),
             Self::Dead => queues.sort_by_key(|queue| Reverse(queue.dead)),
-            Self::FailedJobs => queues.sort_by_key(|queue| Reverse(queue.failed_jobs)),
+            Self::FailedJobs => {
+                queues.sort_by_key(|queue| Reverse((queue.failed_jobs, queue.expired_failed_jobs)));
+            }
             Self::Oldest => queues.sort_by_key(|queue| Reverse(queue.oldest_age_s)),
             Self::Failures => queues.sort_by_key(|queue| Reverse(queue.failures_last_hour)),
             Self::LastFailure => queues.sort_by_cached_key(|queue| {
