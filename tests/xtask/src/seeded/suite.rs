@@ -61,7 +61,7 @@ const SUITES: &[Suite] = &[
     Suite::program(
         "simulation",
         "trellis-sim",
-        &["cluster", "--seeds", "1..12"],
+        &["cluster", "--seeds", "1..13"],
     ),
     // Server processes on a file system that loses unsynced data. It requires root.
     Suite::program(
