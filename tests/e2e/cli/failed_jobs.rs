@@ -50,7 +50,7 @@ fn every_view_shows_failed_jobs_or_points_to_them() {
 }
 
 #[test]
-fn expired_failed_jobs_need_attention_until_they_are_dismissed() {
+fn expired_failed_jobs_are_shown_until_they_are_dismissed() {
     let shell = with_failed_jobs(Shell::new(), 2);
     assert_eq!(shell.get("mail")["settings"]["failed_history_s"], 604_800);
     shell.prints("tubes convert mail --history 2h", "-> same as history_s");

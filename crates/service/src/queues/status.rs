@@ -16,12 +16,15 @@ use trellis_queue::{
     Feature,
     managed::{
         DeliveryBlocker, FailureRecord, ManagedView, MessageView, PerKeyPolicy, Phase,
-        QueueActivity, QueueError, QueueView,
+        QueueActivity, QueueError, QueueView, Resolution,
     },
 };
 use trellis_types::{Timestamp, TubeName};
 
-use self::{backlog::backlog_status, workers::Workers};
+use self::{
+    backlog::{backlog_status, has_grown},
+    workers::Workers,
+};
 use crate::{
     auth::access::Caller, calendar::Calendar, failed_jobs::alarm::is_noticeable,
     visibility::Visibility,
@@ -63,6 +66,8 @@ struct Observations {
     workers: Workers,
     /// The key with the most ready messages, and their number.
     longest_key: Option<(String, u64)>,
+    /// See [`has_grown`].
+    has_backlog_grown: bool,
     has_refused_report: bool,
 }
 
@@ -103,9 +108,15 @@ pub(super) fn assess(
         };
         // The annotations are parsed after the read, because the read blocks `apply`.
         for (name, (activity, longest_key)) in names.iter().zip(states) {
+            let has_backlog_grown = activity.as_ref().is_some_and(|activity| {
+                node.data_plane().tube_series(|series| {
+                    has_grown(&activity.queue, series.steps(name, Resolution::Minute), now)
+                })
+            });
             let observed = Observations {
                 workers: Workers::of(name, census, has_shards, visibility.clone()),
                 longest_key,
+                has_backlog_grown,
                 has_refused_report: reported.contains(name),
             };
             let found = activity.map(|activity| {
@@ -213,32 +224,6 @@ fn status(
     observed: &Observations,
     now: Timestamp,
 ) -> QueueStatus {
-    let current = current_status(activity, webhook_state, observed, now);
-    let count = activity.expired_failed_jobs;
-    if count == 0 || current.code == QueueCondition::Deleting {
-        return current;
-    }
-    let detail = format!(
-        "Failed jobs that expired from history without a resolution: {count}. Look for them in \
-         your framework, and then run `trellis queues dismiss '{}' --expired`.",
-        activity.queue.name
-    );
-    let expired = new_status(QueueCondition::FailedJobs, true, detail);
-    // This lasts until it is dismissed, so it must not hide a new problem from the alerts.
-    if current.needs_attention {
-        combine(current, expired)
-    } else {
-        combine(expired, current)
-    }
-}
-
-/// Returns the status that the queue would have without its expired failed jobs.
-fn current_status(
-    activity: &QueueActivity,
-    webhook_state: &WebhookState,
-    observed: &Observations,
-    now: Timestamp,
-) -> QueueStatus {
     let queue = &activity.queue;
     if queue
         .managed
@@ -257,8 +242,7 @@ fn current_status(
     let failed_jobs = failed_jobs.or_else(|| refused_report_status(&queue.name, observed));
     let workers = &observed.workers;
     let backlog = if stopped.is_none() {
-        let longest_key = observed.longest_key.as_ref();
-        backlog_status(activity, longest_key, workers.found.earlier_wait_s, now)
+        backlog_status(activity, observed, now)
     } else {
         None
     };

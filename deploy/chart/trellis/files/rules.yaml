@@ -205,7 +205,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: A noticeable share of the jobs of queue {{ $labels.queue }} in {{ $labels.job }} has failed, or failed jobs have expired
+          summary: A noticeable share of the jobs of queue {{ $labels.queue }} in {{ $labels.job }} has failed
           runbook_url: docs/runbooks/TrellisJobsFailed.md
       - alert: TrellisQueueStalled
         expr: max by (namespace, job, queue) (trellis_queue_status{status=~"stalled|no_workers|workers_inactive|workers_unknown"}) == 1

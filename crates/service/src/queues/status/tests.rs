@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use trellis_node::TubeStep;
 use trellis_queue::managed::{Policy, Rate, Totals};
 use trellis_types::{JobId, Seconds};
 
@@ -257,9 +258,9 @@ fn no_workers_means_that_every_node_has_found_none() {
     for (count, is_busy, is_complete, first_round_tubes, wait_s, expected) in [
         (0, false, true, None, 10, (NoWorkers, true, Some(0))),
         (0, false, true, Some(1), 9, (NoWorkers, false, Some(0))),
-        (0, false, true, Some(2), 10, (WorkersUnknown, true, None)),
-        (0, false, false, None, 10, (WorkersUnknown, true, None)),
-        (2, false, true, None, 10, (WorkersInactive, true, Some(2))),
+        (0, false, true, Some(2), 59, (WorkersUnknown, false, None)),
+        (0, false, false, None, 60, (WorkersUnknown, true, None)),
+        (2, false, true, None, 60, (WorkersInactive, true, Some(2))),
         (2, true, true, None, 59, (WorkersBusy, false, Some(2))),
         (2, true, false, None, 60, (WorkersBusy, true, None)),
     ] {
@@ -300,27 +301,108 @@ fn no_workers_means_that_every_node_has_found_none() {
 }
 
 #[test]
-fn a_backlog_needs_attention_while_its_wait_grows_or_a_key_floods_it() {
-    for (ready, wait_s, earlier_wait_s, of_key, expected) in [
-        (500, 59, 0, 250, QueueCondition::Active),
-        (500, 60, 0, 250, QueueCondition::BacklogGrowing),
-        (500, 300, 300, 0, QueueCondition::Active),
-        (9, 300, 0, 9, QueueCondition::Active),
-        (99, 1, 0, 99, QueueCondition::Active),
-        (500, 1, 0, 251, QueueCondition::Flooded),
-        (500, 59, 0, 251, QueueCondition::Flooded),
-        (500, 60, 0, 251, QueueCondition::Flooded),
+fn a_worker_that_comes_every_minute_needs_no_attention() {
+    let census = WorkerCensus {
+        is_complete: true,
+        ..WorkerCensus::default()
+    };
+    for (wait_s, expected) in [(59, false), (60, true)] {
+        let mut managed = with_backlog(3, wait_s);
+        managed.last_reserved = ago(600);
+        managed.queue.managed.as_mut().unwrap().totals.delivered = 1;
+        let mut plain = managed.clone();
+        plain.queue.managed = None;
+        let observed = Observations {
+            workers: Workers::of(&plain.queue.name, &census, false, Visibility::default()),
+            ..Observations::default()
+        };
+        for activity in [managed, plain] {
+            let status = status_with(&activity, &observed);
+            assert_eq!(status.code, QueueCondition::NoWorkers);
+            assert_eq!(status.needs_attention, expected, "{wait_s} s");
+        }
+    }
+}
+
+#[test]
+fn expired_failed_jobs_change_no_status() {
+    for mut activity in [empty_queue(), with_backlog(1, 1), after("---")] {
+        let expected = status_of(&activity);
+        activity.expired_failed_jobs = 1;
+        assert_eq!(status_of(&activity), expected);
+    }
+}
+
+#[test]
+fn a_backlog_has_grown_if_it_exceeds_an_earlier_peak() {
+    let current = u32::try_from(Resolution::Minute.bucket_at(NOW)).unwrap();
+    for (case, peaks, ready, wait_s, expected) in [
+        ("steady growth", &[100, 200, 300][..], 310, 300, true),
+        ("a burst every minute", &[200, 220, 150], 140, 300, true),
+        ("a batch", &[900, 800, 700], 690, 300, false),
+        ("a new batch", &[2, 900, 800], 790, 90, false),
+        ("a batch of long jobs", &[50, 50, 50], 50, 300, false),
+        ("no samples", &[], 500, 300, false),
+    ] {
+        let minutes: Vec<_> = (current - 2..)
+            .zip(peaks)
+            .map(|(number, peak)| TubeStep {
+                number,
+                ready: *peak,
+                ..TubeStep::default()
+            })
+            .collect();
+        let queue = with_backlog(ready, wait_s).queue;
+        assert_eq!(has_grown(&queue, minutes.iter(), NOW), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_backlog_needs_attention_while_it_grows_with_its_wait() {
+    for (ready, wait_s, earlier_wait_s, has_backlog_grown, expected) in [
+        (500, 59, 0, true, QueueCondition::Active),
+        (500, 60, 0, true, QueueCondition::BacklogGrowing),
+        (500, 60, 0, false, QueueCondition::Active),
+        (500, 300, 300, true, QueueCondition::Active),
+        (9, 300, 0, true, QueueCondition::Active),
     ] {
         let mut observed = Observations {
-            longest_key: Some(("umbrella".to_owned(), of_key)),
+            has_backlog_grown,
             ..Observations::default()
         };
         observed.workers.found.earlier_wait_s = earlier_wait_s;
         let status = status_with(&with_backlog(ready, wait_s), &observed);
         assert_eq!(status.code, expected, "{ready} for {wait_s} s");
+        assert_eq!(status.needs_attention, expected != QueueCondition::Active);
+    }
+}
+
+#[test]
+fn a_flood_needs_attention_only_if_it_delays_other_keys() {
+    use QueueCondition::{Active, Flooded};
+
+    for (ready, of_key, wait_s, fair, concurrency, expected) in [
+        (500, 250, 60, false, None, (Active, false)),
+        (100, 99, 60, false, None, (Active, false)),
+        (500, 500, 60, false, None, (Active, false)),
+        (500, 251, 59, false, None, (Flooded, false)),
+        (500, 251, 60, false, None, (Flooded, true)),
+        (500, 499, 60, true, None, (Flooded, false)),
+        (500, 499, 60, false, Some(2), (Flooded, false)),
+    ] {
+        let mut activity = with_backlog(ready, wait_s);
+        let per_key = &mut activity.queue.managed.as_mut().unwrap().policy.per_key;
+        per_key.fair = fair;
+        per_key.concurrency = concurrency;
+        let observed = Observations {
+            longest_key: Some(("umbrella".to_owned(), of_key)),
+            ..Observations::default()
+        };
+        let status = status_with(&activity, &observed);
         assert_eq!(
-            status.needs_attention,
-            expected != QueueCondition::Active && wait_s >= 60
+            (status.code, status.needs_attention),
+            expected,
+            "{of_key} of {ready} for {wait_s} s"
         );
     }
 }
@@ -335,7 +417,11 @@ fn a_backlog_hides_no_cause_and_is_not_reported_if_it_is_intended() {
     let check = |change: fn(&mut QueueActivity), code: QueueCondition, is_reported: bool| {
         let mut activity = with_backlog(500, 300);
         change(&mut activity);
-        let status = status_of(&activity);
+        let observed = Observations {
+            has_backlog_grown: true,
+            ..Observations::default()
+        };
+        let status = status_with(&activity, &observed);
         assert_eq!(
             (status.code, status.detail.contains("growing")),
             (code, is_reported)

@@ -74,13 +74,16 @@ impl Workers {
             (code, format!("Jobs are ready, but {reason}."))
         };
         let wait_s = queue.oldest.map_or(0, |since| now.seconds_since(since));
+        // Workers may come and go, unless none has ever come. A plain tube cannot tell, because it
+        // is removed whenever it is empty.
+        let was_never_served = managed.is_some_and(|managed| managed.totals.delivered == 0);
         Some(QueueStatus {
             code,
             detail,
             needs_attention: match code {
                 QueueCondition::HoldsDeadLetters => false,
-                QueueCondition::WorkersBusy => wait_s >= LONG_WAIT_S,
-                _ => wait_s >= gap_s,
+                QueueCondition::NoWorkers if was_never_served => wait_s >= gap_s,
+                _ => wait_s >= LONG_WAIT_S,
             },
             flooding_key: None,
         })
