@@ -21,10 +21,7 @@ use trellis_queue::{
 };
 use trellis_types::{Timestamp, TubeName};
 
-use self::{
-    backlog::{backlog_status, has_grown},
-    workers::Workers,
-};
+use self::{backlog::backlog_status, workers::Workers};
 use crate::{
     auth::access::Caller, calendar::Calendar, failed_jobs::alarm::is_noticeable,
     visibility::Visibility,
@@ -66,8 +63,8 @@ struct Observations {
     workers: Workers,
     /// The key with the most ready messages, and their number.
     longest_key: Option<(String, u64)>,
-    /// See [`has_grown`].
-    has_backlog_grown: bool,
+    /// See [`backlog::is_falling_behind`].
+    is_falling_behind: bool,
     has_refused_report: bool,
 }
 
@@ -108,15 +105,19 @@ pub(super) fn assess(
         };
         // The annotations are parsed after the read, because the read blocks `apply`.
         for (name, (activity, longest_key)) in names.iter().zip(states) {
-            let has_backlog_grown = activity.as_ref().is_some_and(|activity| {
+            let is_falling_behind = activity.as_ref().is_some_and(|activity| {
                 node.data_plane().tube_series(|series| {
-                    has_grown(&activity.queue, series.steps(name, Resolution::Minute), now)
+                    backlog::is_falling_behind(
+                        activity,
+                        series.steps(name, Resolution::Minute),
+                        now,
+                    )
                 })
             });
             let observed = Observations {
                 workers: Workers::of(name, census, has_shards, visibility.clone()),
                 longest_key,
-                has_backlog_grown,
+                is_falling_behind,
                 has_refused_report: reported.contains(name),
             };
             let found = activity.map(|activity| {

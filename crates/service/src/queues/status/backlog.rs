@@ -17,30 +17,61 @@ const GROWTH_MIN_S: u64 = 3;
 const FLOOD_MIN: u64 = 100;
 /// The time that a batch may take to arrive, without counting as growth.
 const BATCH_ARRIVAL: Seconds = Seconds(30);
+/// The backlog is judged by the samples of this many minutes.
+const WINDOW_MINUTES: u64 = 10;
+/// A backlog that would take longer than this to clear is not being worked off.
+const CLEARING_MINUTES_MAX: u64 = 24 * 60;
 
-/// Returns whether more messages have been ready lately than one or two minutes ago, according to
-/// this node's samples of each minute.
+/// Returns whether the workers are not working off the backlog, according to this node's samples of
+/// each minute's peak.
 ///
-/// It compares the peaks of the minutes, because the backlog of a producer that sends once a minute
-/// shrinks most of the time, even if it grows from one minute to the next.
-pub(super) fn has_grown<'a>(
-    queue: &QueueView,
+/// It compares the present with the first peak that was followed by a decline. For a batch, that is
+/// its arrival: 900, 840, 780. For a producer that sends a burst every few minutes, it is an
+/// earlier burst: 900, 840, 1400, 1340 falls behind, although it shrinks most of the time.
+pub(super) fn is_falling_behind<'a>(
+    activity: &QueueActivity,
     minutes: impl Iterator<Item = &'a TubeStep>,
     now: Timestamp,
 ) -> bool {
-    let Some(oldest) = queue.oldest else {
+    let Some(oldest) = activity.queue.oldest else {
         return false;
     };
     let current = Resolution::Minute.bucket_at(now);
-    let first = Resolution::Minute
-        .bucket_at(oldest.after(BATCH_ARRIVAL))
-        .clamp(current.saturating_sub(2), current.saturating_sub(1));
-    let mut peaks = minutes
+    let arrival = Resolution::Minute.bucket_at(oldest.after(BATCH_ARRIVAL));
+    let first = arrival.clamp(
+        current.saturating_sub(WINDOW_MINUTES),
+        current.saturating_sub(1),
+    );
+    let samples: Vec<_> = minutes
         .filter(|minute| u64::from(minute.number) >= first)
+        .collect();
+    let Some((earliest, later)) = samples.split_first() else {
+        return false;
+    };
+    // The current minute may still lack its burst. It therefore shows no decline, and the previous
+    // one counts as the present too.
+    let mut complete_pairs = samples[..later.len()].windows(2);
+    let decline = complete_pairs.find(|pair| pair[1].ready < pair[0].ready);
+    let reference = decline.map_or(*earliest, |pair| pair[0]);
+    let ready = activity
+        .queue
+        .ready
+        .saturating_sub(activity.ready_dead_letters);
+    let latest_peaks = later
+        .iter()
+        .rev()
+        .take(2)
         .map(|minute| u64::from(minute.ready));
-    peaks
-        .next()
-        .is_some_and(|earlier| peaks.fold(queue.ready, u64::max) > earlier)
+    let present = latest_peaks.fold(ready, u64::max);
+    // Long jobs keep a backlog level for a while, so only a whole window must show progress.
+    let is_window_full = u64::from(earliest.number) + WINDOW_MINUTES <= current;
+    let progress_min = if is_window_full {
+        let elapsed = current.saturating_sub(reference.number.into()).max(1);
+        (present * elapsed).div_ceil(CLEARING_MINUTES_MAX)
+    } else {
+        0
+    };
+    present + progress_min > u64::from(reference.ready)
 }
 
 /// Reports a flooding key and a growing backlog.
@@ -71,7 +102,7 @@ pub(super) fn backlog_status(
         ));
     }
     // The wait alone proves nothing, because it also grows while a batch is being worked off.
-    let is_growing = observed.has_backlog_grown
+    let is_growing = observed.is_falling_behind
         && wait_s >= LONG_WAIT_S.max(observed.workers.found.earlier_wait_s + GROWTH_MIN_S);
     if is_growing {
         sentences.push("The longest wait exceeds a minute and keeps growing.".to_owned());
@@ -92,6 +123,10 @@ pub(super) fn backlog_status(
 fn lets_keys_overtake(queue: &QueueView) -> bool {
     queue.managed.as_ref().is_some_and(|managed| {
         let per_key = &managed.policy.per_key;
-        per_key.fair || per_key.ordered || per_key.concurrency.is_some()
+        // A limit that one key does not reach leaves no worker for the others.
+        let limits_one_key = per_key
+            .concurrency
+            .is_some_and(|limit| queue.in_flight > u64::from(limit));
+        per_key.fair || per_key.ordered || limits_one_key
     })
 }

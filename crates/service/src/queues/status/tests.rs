@@ -334,32 +334,62 @@ fn expired_failed_jobs_change_no_status() {
 }
 
 #[test]
-fn a_backlog_has_grown_if_it_exceeds_an_earlier_peak() {
-    let current = u32::try_from(Resolution::Minute.bucket_at(NOW)).unwrap();
+fn a_backlog_falls_behind_unless_it_is_being_worked_off() {
     for (case, peaks, ready, wait_s, expected) in [
         ("steady growth", &[100, 200, 300][..], 310, 300, true),
         ("a burst every minute", &[200, 220, 150], 140, 300, true),
         ("a batch", &[900, 800, 700], 690, 300, false),
         ("a new batch", &[2, 900, 800], 790, 90, false),
+        (
+            "a slow arrival",
+            &[300, 600, 900, 840, 780],
+            770,
+            300,
+            false,
+        ),
         ("a batch of long jobs", &[50, 50, 50], 50, 300, false),
+        ("starved jobs", &[50; 11], 50, 900, true),
         ("no samples", &[], 500, 300, false),
     ] {
-        let minutes: Vec<_> = (current - 2..)
-            .zip(peaks)
-            .map(|(number, peak)| TubeStep {
-                number,
-                ready: *peak,
-                ..TubeStep::default()
-            })
-            .collect();
-        let queue = with_backlog(ready, wait_s).queue;
-        assert_eq!(has_grown(&queue, minutes.iter(), NOW), expected, "{case}");
+        assert_eq!(falls_behind(peaks, ready, wait_s), expected, "{case}");
     }
+}
+
+/// An alert needs ten minutes of attention in a row, so the answer must be the same in each.
+#[test]
+fn the_trend_of_a_backlog_does_not_change_from_minute_to_minute() {
+    let bursts: fn(u32) -> u32 = |minute| 1_000 * (minute / 5 + 1) - 60 * minute;
+    for (case, peak_at, expected) in [
+        ("a burst every five minutes", bursts, true),
+        ("weeks of work", |minute| 20_000 - minute, true),
+        ("hours of work", |minute| 20_000 - 60 * minute, false),
+    ] {
+        for minute in 10..40 {
+            let peaks: Vec<u32> = (0..=minute).map(peak_at).collect();
+            let found = falls_behind(&peaks, peak_at(minute).into(), 900);
+            assert_eq!(found, expected, "{case}, minute {minute}");
+        }
+    }
+}
+
+/// The last of `peaks` is that of the current minute.
+fn falls_behind(peaks: &[u32], ready: u64, wait_s: u64) -> bool {
+    let current = u32::try_from(Resolution::Minute.bucket_at(NOW)).unwrap();
+    let first = current + 1 - u32::try_from(peaks.len()).unwrap();
+    let minutes: Vec<_> = (first..)
+        .zip(peaks)
+        .map(|(number, peak)| TubeStep {
+            number,
+            ready: *peak,
+            ..TubeStep::default()
+        })
+        .collect();
+    backlog::is_falling_behind(&with_backlog(ready, wait_s), minutes.iter(), NOW)
 }
 
 #[test]
 fn a_backlog_needs_attention_while_it_grows_with_its_wait() {
-    for (ready, wait_s, earlier_wait_s, has_backlog_grown, expected) in [
+    for (ready, wait_s, earlier_wait_s, is_falling_behind, expected) in [
         (500, 59, 0, true, QueueCondition::Active),
         (500, 60, 0, true, QueueCondition::BacklogGrowing),
         (500, 60, 0, false, QueueCondition::Active),
@@ -367,7 +397,7 @@ fn a_backlog_needs_attention_while_it_grows_with_its_wait() {
         (9, 300, 0, true, QueueCondition::Active),
     ] {
         let mut observed = Observations {
-            has_backlog_grown,
+            is_falling_behind,
             ..Observations::default()
         };
         observed.workers.found.earlier_wait_s = earlier_wait_s;
@@ -389,11 +419,13 @@ fn a_flood_needs_attention_only_if_it_delays_other_keys() {
         (500, 251, 60, false, None, (Flooded, true)),
         (500, 499, 60, true, None, (Flooded, false)),
         (500, 499, 60, false, Some(2), (Flooded, false)),
+        (500, 499, 60, false, Some(20), (Flooded, true)),
     ] {
         let mut activity = with_backlog(ready, wait_s);
         let per_key = &mut activity.queue.managed.as_mut().unwrap().policy.per_key;
         per_key.fair = fair;
         per_key.concurrency = concurrency;
+        activity.queue.in_flight = 10;
         let observed = Observations {
             longest_key: Some(("umbrella".to_owned(), of_key)),
             ..Observations::default()
@@ -418,7 +450,7 @@ fn a_backlog_hides_no_cause_and_is_not_reported_if_it_is_intended() {
         let mut activity = with_backlog(500, 300);
         change(&mut activity);
         let observed = Observations {
-            has_backlog_grown: true,
+            is_falling_behind: true,
             ..Observations::default()
         };
         let status = status_with(&activity, &observed);
