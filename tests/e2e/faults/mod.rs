@@ -1,6 +1,7 @@
 //! Faults that require root: network partitions, small disks, little memory, and the death of a
-//! parent that runs as another user.
+//! parent that runs as another user. The alerts are here because they need libfaketime.
 
+mod alerts;
 mod memory;
 mod owner;
 mod parent;
