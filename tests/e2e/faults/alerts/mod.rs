@@ -49,8 +49,8 @@ fn a_healthy_fortnight_raises_no_alert_and_each_fault_raises_its_own() {
         minutes: site.minutes.clone(),
         alerts: Vec::new(),
     };
+    assert_alerts(&[healthy]);
     assert_alerts(&[
-        healthy,
         site.backlog_that_grows(reports),
         site.flood_with_a_victim(),
         site.worker_that_is_gone(imports),
@@ -244,7 +244,7 @@ impl Site {
         let library = format!("/usr/lib/{architecture}-linux-gnu/faketime/libfaketimeMT.so.1");
         assert!(
             fs::exists(&library).unwrap_or(false),
-            "{library} is installed (make test-faults installs it)"
+            "{library} is installed (make test-nightly installs it)"
         );
         self.skipped_s += seconds;
         for node in 0..NODES {
