@@ -243,7 +243,13 @@ fn status(
     let failed_jobs = failed_jobs.or_else(|| refused_report_status(&queue.name, observed));
     let workers = &observed.workers;
     let backlog = if stopped.is_none() {
-        backlog_status(activity, observed, now)
+        backlog_status(
+            activity,
+            observed.longest_key.as_ref(),
+            workers.found.earlier_wait_s,
+            observed.is_falling_behind,
+            now,
+        )
     } else {
         None
     };

@@ -5,8 +5,6 @@ use trellis_node::TubeStep;
 use trellis_queue::managed::{QueueActivity, QueueView, Resolution};
 use trellis_types::{Seconds, Timestamp};
 
-use super::Observations;
-
 /// A shorter wait is normal, for example if cron starts the workers every minute.
 pub(super) const LONG_WAIT_S: u64 = 60;
 /// Fewer ready messages are no backlog. They may wait behind one slow job.
@@ -74,10 +72,13 @@ pub(super) fn is_falling_behind<'a>(
     present + progress_min > u64::from(reference.ready)
 }
 
-/// Reports a flooding key and a growing backlog.
+/// Reports a flooding key and a growing backlog. `longest_key` is the key with the most ready
+/// messages, and `earlier_wait_s` the longest wait about two minutes ago.
 pub(super) fn backlog_status(
     activity: &QueueActivity,
-    observed: &Observations,
+    longest_key: Option<&(String, u64)>,
+    earlier_wait_s: u64,
+    is_falling_behind: bool,
     now: Timestamp,
 ) -> Option<QueueStatus> {
     let queue = &activity.queue;
@@ -92,7 +93,7 @@ pub(super) fn backlog_status(
     }
     let wait_s = queue.oldest.map_or(0, |since| now.seconds_since(since));
     let mut sentences = Vec::new();
-    let flood = observed.longest_key.as_ref().filter(|(_, count)| {
+    let flood = longest_key.filter(|(_, count)| {
         let others = ready.saturating_sub(*count);
         *count >= FLOOD_MIN && (1..*count).contains(&others)
     });
@@ -102,8 +103,7 @@ pub(super) fn backlog_status(
         ));
     }
     // The wait alone proves nothing, because it also grows while a batch is being worked off.
-    let is_growing = observed.is_falling_behind
-        && wait_s >= LONG_WAIT_S.max(observed.workers.found.earlier_wait_s + GROWTH_MIN_S);
+    let is_growing = is_falling_behind && wait_s >= LONG_WAIT_S.max(earlier_wait_s + GROWTH_MIN_S);
     if is_growing {
         sentences.push("The longest wait exceeds a minute and keeps growing.".to_owned());
     }
