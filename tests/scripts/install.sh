@@ -157,6 +157,7 @@ install_into_cache() {
         test) unpack beanstalkd beanstalkd; unpack haproxy haproxy ;;
         clients) unpack nginx nginx-light; sh tests/clients/build.sh ;;
         frameworks) install_frameworks ;;
+        faults) unpack promtool prometheus ;;
         sqs) unpack haproxy haproxy; install_venv sqs tests/sqs/requirements.txt; install_query_model ;;
         dashboard) install_dashboard ;;
         php) install_php_linters ;;
