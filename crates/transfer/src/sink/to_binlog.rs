@@ -78,14 +78,15 @@ pub(crate) fn export(args: &ExportArgs) -> Result<(), Failure> {
 /// Returns the records of a job that was put and deleted. beanstalkd continues after the highest ID
 /// in its binlog. Without these records it would reuse the IDs of finished jobs, which an
 /// application may have stored.
-fn deleted_job(job: JobId) -> BytesMut {
+fn deleted_job(job: JobId, created_ms: u64) -> BytesMut {
     let mut header = Header {
         job,
         priority: Priority(0),
         delay_ns: 0,
         ttr_ns: 1_000_000_000,
         body_bytes: 0,
-        created_ns: 0,
+        // A reader takes a header without this time for damage.
+        created_ns: created_ms.saturating_mul(1_000_000).max(1),
         deadline_ns: 0,
         reserves: 0,
         timeouts: 0,
@@ -164,7 +165,7 @@ impl<'a> BinlogWriter<'a> {
         if let Some(last_id) = source.managed.last_issued_id()
             && Some(last_id) > highest_id
         {
-            self.append(&deleted_job(last_id))
+            self.append(&deleted_job(last_id, source.managed.taken_at_ms()))
                 .map_err(|error| write_failure(self.dir, &error))?;
         }
         Ok(longest)
