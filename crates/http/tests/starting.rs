@@ -130,7 +130,7 @@ fn a_starting_process_is_live_but_neither_started_nor_ready() {
     assert_eq!(status, 200);
     let mut others = metrics
         .lines()
-        .filter(|line| !line.contains("api_overloads"));
+        .filter(|line| !line.contains("api_overloads") && !line.contains("refused_reports"));
     assert_eq!((others.next(), others.next()), (Some("# EOF"), None));
     for (method, path) in [
         ("GET", "/v1/status"),

@@ -72,7 +72,7 @@ fn a_restore_on_every_machine_ends_as_one_cluster() {
     // An address that does not answer keeps node 2 from starting, until node 1 is starting too.
     let silent = TcpListener::bind(nodes.nodes[0].launch.peers).expect("the port is free");
     nodes.start_node(2);
-    wait_for_status(&nodes, 2, "waits_for", "gives no usable answer");
+    wait_for_status(&nodes, 2, "waits_for", "but does not answer");
     nodes.start_node(1);
     assert_yields(&mut nodes, 2);
     drop(silent);

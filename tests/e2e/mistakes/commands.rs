@@ -180,7 +180,7 @@ fn list_commands(path: &str) -> Vec<String> {
     for line in String::from_utf8_lossy(&output.stdout).lines() {
         let Some(row) = line.strip_prefix("  ") else {
             // The top level groups its commands under several headings.
-            is_command_list = line == "Commands:" || path.is_empty();
+            is_command_list = line == "Commands:" || (path.is_empty() && line != "First steps:");
             continue;
         };
         let name = row.split(' ').next().unwrap_or_default();
