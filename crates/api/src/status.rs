@@ -53,7 +53,7 @@ pub enum QueueCondition {
     /// than its timeout.
     Stalled,
     /// A noticeable share of the queue's recent jobs, or of its recent jobs with one name, has
-    /// failed and is unresolved. This also applies while it has `expired_failed_jobs`.
+    /// failed and is unresolved.
     FailedJobs,
     /// It is a plain tube, which cannot record failures, and a worker has reported one within the
     /// last hour.
@@ -84,9 +84,11 @@ pub enum QueueCondition {
     /// The queue has a `per_key` setting, but none of its last 100 messages had a key. Also
     /// reported if the key of a recent message could not be read from its body.
     MissingKeys,
-    /// One key has at least 100 ready messages, and more than all others together.
+    /// One key has at least 100 ready messages, and more than all others together. Another key has
+    /// a ready message too.
     Flooded,
-    /// At least 10 messages are ready, and the longest wait exceeds a minute and is growing.
+    /// At least 10 messages are ready and are not being worked off, and the longest wait exceeds a
+    /// minute and is growing.
     BacklogGrowing,
     /// Messages are being delivered.
     Active,

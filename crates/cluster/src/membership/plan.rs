@@ -222,7 +222,7 @@ pub enum MembershipError {
     /// After the removal, the live voters would not be a majority.
     #[error(
         "without {name}, the cluster would need {needed} of its {remaining} voters, but only {reachable} are reachable; \
-         restart the others first"
+         restart the others first, or correct what `trellis status` reports about them"
     )]
     NoMajority {
         /// The name of the member to remove.
