@@ -50,7 +50,6 @@ pub(crate) struct ProgressFile {
     checksums: BTreeMap<JobId, u32>,
 }
 
-/// Opens or creates the file, and locks it against other imports.
 fn open_for_update(path: &Path) -> Result<File, Failure> {
     File::options()
         .create(true)
@@ -61,6 +60,7 @@ fn open_for_update(path: &Path) -> Result<File, Failure> {
         .map_err(|error| disk_failure(path, &error))
 }
 
+/// Opens or creates the file, and locks it against other imports.
 fn open_locked(path: &Path) -> Result<File, Failure> {
     let file = open_for_update(path)?;
     match file.try_lock() {
