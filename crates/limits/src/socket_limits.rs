@@ -2,8 +2,12 @@
 //! (ADR 0039).
 //!
 //! A receive buffer must never shrink: the kernel would drop data that its window has already
-//! allowed, and the client would stall. Every connection therefore starts with small buffers, which
-//! grow once, when it first becomes busy.
+//! allowed, and the client would stall. Every connection therefore starts with small buffers, and
+//! keeps what it has grown to for as long as it is open.
+//!
+//! Buffers grow in proportion to a connection's transfers, and each size has its own number of
+//! slots. For example, 500 producers that have put jobs of 1 KiB take all slots of 16 KiB. They
+//! leave the larger ones to a producer whose jobs have 60 KiB.
 
 use std::{
     io,
@@ -18,9 +22,24 @@ use nix::{
     libc,
     sys::socket::{SetSockOpt as _, sockopt::SetUsize},
 };
+use parking_lot::Mutex;
 use socket2::SockRef;
 
-/// From this share, the kernel sizes the buffers. `net.core.rmem_max` often caps a fixed size at
+/// The sizes that a share can grow to, in ascending order.
+const SHARE_SIZES: [usize; 6] = [
+    16 * 1024,
+    32 * 1024,
+    64 * 1024,
+    128 * 1024,
+    256 * 1024,
+    AUTOTUNED_SHARE_BYTES,
+];
+
+/// A share grows to this multiple of a transfer. A small window delivers only about 2 KiB in each
+/// round trip, so the share must grow long before a large request has arrived.
+const GROWTH_FACTOR: usize = 16;
+
+/// With this share, the kernel sizes the buffers. `net.core.rmem_max` often caps a fixed size at
 /// 416 KiB, which is too little for a fast link with a long delay.
 const AUTOTUNED_SHARE_BYTES: usize = 512 * 1024;
 
@@ -55,22 +74,45 @@ static INSTALLED: OnceLock<SocketLimits> = OnceLock::new();
 pub struct SocketLimits {
     initial_bytes: usize,
     busy_bytes: usize,
-    /// The open connections that have been busy.
-    busy_count: AtomicUsize,
+    /// For each of [`SHARE_SIZES`], the number of open connections that have it.
+    used_slots: [AtomicUsize; SHARE_SIZES.len()],
 }
 
 impl SocketLimits {
     /// The receive buffer that Linux gives a new connection by default.
     pub const DEFAULT_BYTES: usize = 128 * 1024;
 
-    /// Every share starts at `initial_bytes`. That of the nth busy connection grows to
-    /// `busy_bytes / n`, so the total grows only with the logarithm of their number.
+    /// Every share starts at `initial_bytes`. The nth largest share grows to at most
+    /// `busy_bytes / n`, so the total grows only with the logarithm of the number of connections.
     pub const fn new(initial_bytes: usize, busy_bytes: usize) -> Self {
         Self {
             initial_bytes,
             busy_bytes,
-            busy_count: AtomicUsize::new(0),
+            used_slots: [const { AtomicUsize::new(0) }; SHARE_SIZES.len()],
         }
+    }
+
+    /// Takes a slot of the size `SHARE_SIZES[step]`, and returns false if none is free.
+    fn take_slot(&self, step: usize) -> bool {
+        let fitting = |step: usize| {
+            SHARE_SIZES
+                .get(step)
+                .map_or(0, |size| self.busy_bytes / size)
+        };
+        // With 4 MiB, 64 shares may have 64 KiB or more. 32 of those are kept for larger sizes.
+        let slots = fitting(step) - fitting(step + 1);
+        let take = |used| (used < slots).then_some(used + 1);
+        self.used_slots[step]
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .is_ok()
+    }
+
+    fn release_slot(&self, step: usize) {
+        self.used_slots[step].fetch_sub(1, Ordering::Relaxed);
+    }
+
+    fn share_bytes(&self, step: Option<usize>) -> usize {
+        step.map_or(self.initial_bytes, |step| SHARE_SIZES[step])
     }
 
     /// Applies to all client ports that are opened later. Only the first call has an effect.
@@ -106,8 +148,8 @@ impl SocketLimits {
 #[derive(Debug)]
 pub struct SocketShare {
     limits: &'static SocketLimits,
-    /// Set when the connection first becomes busy.
-    grown_bytes: OnceLock<usize>,
+    /// The share's index in [`SHARE_SIZES`], once it has grown.
+    step: Mutex<Option<usize>>,
 }
 
 impl SocketShare {
@@ -116,31 +158,38 @@ impl SocketShare {
         let _ = BufferLock.set(stream, &RECEIVE_LOCKED);
         Self {
             limits,
-            grown_bytes: OnceLock::new(),
+            step: Mutex::new(None),
         }
     }
 
     pub fn unsent_bytes_max(&self) -> usize {
-        unsent_bytes_max(*self.grown_bytes.get().unwrap_or(&self.limits.initial_bytes))
+        unsent_bytes_max(self.limits.share_bytes(*self.step.lock()))
     }
 
-    /// Only the first call has an effect.
-    pub fn grow(&self, stream: &impl AsFd) {
-        self.grown_bytes.get_or_init(|| {
-            let count = self.limits.busy_count.fetch_add(1, Ordering::Relaxed) + 1;
-            let bytes = (self.limits.busy_bytes / count).max(self.limits.initial_bytes);
-            if let Err(error) = grow_buffers(stream, bytes) {
-                tracing::debug!(%error, "cannot enlarge a client's socket buffers");
+    /// Enlarges the buffers for a request or reply of `transfer_bytes`, as far as slots are free.
+    pub fn grow_for(&self, stream: &impl AsFd, transfer_bytes: usize) {
+        let wanted_bytes = transfer_bytes.saturating_mul(GROWTH_FACTOR);
+        let mut step = self.step.lock();
+        let current_bytes = self.limits.share_bytes(*step);
+        for (larger_step, bytes) in SHARE_SIZES.into_iter().enumerate().rev() {
+            let is_wanted = current_bytes < bytes && bytes <= wanted_bytes;
+            if is_wanted && self.limits.take_slot(larger_step) {
+                if let Some(previous) = step.replace(larger_step) {
+                    self.limits.release_slot(previous);
+                }
+                if let Err(error) = grow_buffers(stream, bytes) {
+                    tracing::debug!(%error, "cannot enlarge a client's socket buffers");
+                }
+                return;
             }
-            bytes
-        });
+        }
     }
 }
 
 impl Drop for SocketShare {
     fn drop(&mut self) {
-        if self.grown_bytes.get().is_some() {
-            self.limits.busy_count.fetch_sub(1, Ordering::Relaxed);
+        if let Some(step) = *self.step.get_mut() {
+            self.limits.release_slot(step);
         }
     }
 }

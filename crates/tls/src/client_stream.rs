@@ -3,6 +3,7 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
+    sync::atomic::{AtomicUsize, Ordering},
     task::{Context, Poll, ready},
 };
 
@@ -14,9 +15,6 @@ use tokio::{
     net::TcpStream,
 };
 use trellis_limits::{SocketLimits, SocketShare};
-
-/// A read of this size makes a connection busy. It is less than one full packet.
-const BUSY_READ_BYTES: usize = 1024;
 
 /// The kernel merges writes into segments of up to this size. It checks the limit on unsent bytes
 /// only when it starts a segment.
@@ -30,19 +28,30 @@ const SEGMENT_BYTES_MIN: usize = 512;
 pub struct ClientStream {
     tcp: TcpStream,
     share: Option<SocketShare>,
+    /// The bytes that were read since the last write. A small window splits a request into many
+    /// reads, so only their sum shows its size.
+    unanswered_bytes: AtomicUsize,
 }
 
 impl From<TcpStream> for ClientStream {
     fn from(tcp: TcpStream) -> Self {
         let share = SocketLimits::installed().map(|limits| SocketShare::new(limits, &tcp));
-        Self { tcp, share }
+        Self::new(tcp, share)
     }
 }
 
 impl ClientStream {
+    fn new(tcp: TcpStream, share: Option<SocketShare>) -> Self {
+        Self {
+            tcp,
+            share,
+            unanswered_bytes: AtomicUsize::new(0),
+        }
+    }
+
     /// Wraps a socket whose buffers must not grow yet. A handshake does not make it busy.
     pub(crate) fn for_handshake(tcp: TcpStream) -> Self {
-        Self { tcp, share: None }
+        Self::new(tcp, None)
     }
 
     /// Returns the underlying socket, for options and readiness.
@@ -78,9 +87,10 @@ impl ClientStream {
         let Some(share) = &self.share else {
             return self.send_with_flags(slices, 0);
         };
+        self.unanswered_bytes.store(0, Ordering::Relaxed);
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
         if bytes > share.unsent_bytes_max() {
-            share.grow(&self.tcp);
+            share.grow_for(&self.tcp, bytes);
         }
         let limit = share.unsent_bytes_max();
         let sent = if bytes < SEGMENT_BYTES_MIN || limit >= SEGMENT_BYTES_MAX {
@@ -90,7 +100,7 @@ impl ClientStream {
             self.send_with_flags(&prefix(slices, limit), MSG_EOR)
         };
         // Small writes can fill the socket too. The kernel reports any room that this makes.
-        sent.inspect_err(|_| share.grow(&self.tcp))
+        sent.inspect_err(|_| share.grow_for(&self.tcp, limit))
     }
 
     fn send_with_flags(&self, slices: &[IoSlice<'_>], flags: i32) -> io::Result<usize> {
@@ -102,10 +112,9 @@ impl ClientStream {
     }
 
     fn on_read(&self, count: usize) {
-        if count >= BUSY_READ_BYTES
-            && let Some(share) = &self.share
-        {
-            share.grow(&self.tcp);
+        if let Some(share) = &self.share {
+            let earlier = self.unanswered_bytes.fetch_add(count, Ordering::Relaxed);
+            share.grow_for(&self.tcp, earlier.saturating_add(count));
         }
     }
 }
@@ -190,7 +199,7 @@ mod tests {
         let client = TcpStream::connect(listener.local_addr().expect("bound")).await;
         let (tcp, _) = listener.accept().await.expect("a client");
         let share = Some(SocketShare::new(limits, &tcp));
-        (client.expect("it listens"), ClientStream { tcp, share })
+        (client.expect("it listens"), ClientStream::new(tcp, share))
     }
 
     async fn transfer(
@@ -206,29 +215,43 @@ mod tests {
         assert!(sent == received, "the bytes have changed");
     }
 
-    /// Returns a connection that has echoed `bytes`, after checking its receive buffer.
-    async fn expect_buffer(
-        limits: &'static SocketLimits,
-        bytes: usize,
-        kib: usize,
-    ) -> ClientStream {
-        let (mut client, mut server) = connect(limits).await;
-        transfer(&mut client, &mut server, bytes).await;
-        transfer(&mut server, &mut client, bytes).await;
+    type Connection = (TcpStream, ClientStream);
+
+    /// Sends a request of `bytes` and a short reply. Returns the size of the receive buffer in KiB.
+    async fn buffer_after((client, server): &mut Connection, bytes: usize) -> usize {
+        transfer(client, server, bytes).await;
+        transfer(server, client, 10).await;
         let size = SockRef::from(server.tcp()).recv_buffer_size();
-        assert_eq!(size.expect("it is open"), kib * KIB);
-        server
+        size.expect("it is open") / KIB
     }
 
     #[tokio::test]
-    async fn only_open_and_busy_connections_reduce_the_next_share() {
-        static LIMITS: SocketLimits = SocketLimits::new(16 * KIB, 48 * KIB);
-        let mut open = vec![expect_buffer(&LIMITS, 10, 16).await];
-        for kib in [48, 24, 16, 16] {
-            open.push(expect_buffer(&LIMITS, 300 * KIB, kib).await);
+    async fn the_nth_largest_share_is_bounded_until_others_close() {
+        static LIMITS: SocketLimits = SocketLimits::new(8 * KIB, 64 * KIB);
+        let mut open = Vec::new();
+        for kib in [64, 32, 16, 16, 8] {
+            let mut connection = connect(&LIMITS).await;
+            assert_eq!(buffer_after(&mut connection, 100 * KIB).await, kib);
+            open.push(connection);
         }
+        let mut last = open.pop().expect("five connections");
         drop(open);
-        expect_buffer(&LIMITS, 300 * KIB, 48).await;
+        assert_eq!(buffer_after(&mut last, 100 * KIB).await, 64);
+    }
+
+    #[tokio::test]
+    async fn connections_with_smaller_jobs_leave_the_large_shares_free() {
+        static LIMITS: SocketLimits = SocketLimits::new(8 * KIB, 128 * KIB);
+        let mut crowd = Vec::new();
+        for job_bytes in [100, 1_100, 3_000, 7_000].repeat(8) {
+            let mut connection = connect(&LIMITS).await;
+            for _ in 0..10 {
+                assert!(buffer_after(&mut connection, job_bytes).await <= 64);
+            }
+            crowd.push(connection);
+        }
+        let mut producer = connect(&LIMITS).await;
+        assert_eq!(buffer_after(&mut producer, 60_000).await, 128);
     }
 
     #[tokio::test]
