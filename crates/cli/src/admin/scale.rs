@@ -17,7 +17,7 @@ use trellis_api::{
 
 use super::{
     earlier_release,
-    status::{PROBING_STATUS_PATH, StatusSummary, counts},
+    status::{PROBING_STATUS_PATH, StatusSummary, counts, has_quorum},
 };
 use crate::{
     args::AdminArgs,
@@ -158,16 +158,15 @@ fn members_with_quorum(cluster: &Client) -> Result<Vec<MemberStatus>, Failure> {
 
 /// The names of the unreachable voters, if the others are not a majority.
 fn missing_for_quorum(members: &[MemberStatus]) -> Option<String> {
-    // A drained voter is absent but still votes, so a leader may have a quorum without a majority
-    // being present.
-    if members.iter().any(|member| member.leader) {
+    if has_quorum(members) {
         return None;
     }
-    let voters = members.iter().filter(|member| member.voter);
-    let (present, absent): (Vec<_>, Vec<_>) = voters.partition(|voter| voter.present);
-    let mut names: Vec<&str> = absent.iter().map(|voter| voter.name.as_str()).collect();
+    let absent = members
+        .iter()
+        .filter(|member| member.voter && !member.present);
+    let mut names: Vec<&str> = absent.map(|voter| voter.name.as_str()).collect();
     names.sort_unstable();
-    (!absent.is_empty() && present.len() <= absent.len()).then(|| names.join(", "))
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// Returns whether the change was accepted, and prints a refusal unless it repeats the last one.
@@ -355,6 +354,17 @@ mod tests {
         assert_eq!(missing(&[true, true, false]), None);
         let tie = [true, true, false, false, true];
         assert_eq!(missing(&tie).as_deref(), Some("q-2, q-3"));
+    }
+
+    #[test]
+    fn a_leader_has_a_quorum_although_drained_voters_are_absent() {
+        let voter = |leader| MemberStatus {
+            voter: true,
+            leader,
+            present: leader,
+            ..MemberStatus::default()
+        };
+        assert_eq!(missing_for_quorum(&[true, false, false].map(voter)), None);
     }
 
     #[test]

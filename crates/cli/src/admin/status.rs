@@ -114,6 +114,14 @@ impl StatusSummary {
     }
 }
 
+/// Whether a majority of the voters runs, as far as a list of members shows. A drained voter is
+/// absent but still votes, so a leader also counts as evidence.
+pub(super) fn has_quorum(members: &[MemberStatus]) -> bool {
+    let voters = || members.iter().filter(|member| member.voter);
+    let present = voters().filter(|voter| voter.present).count();
+    present > voters().count() / 2 || voters().any(|voter| voter.leader)
+}
+
 /// Whether the assessment counts `member` as an available voter.
 pub(super) fn counts(assessment: &Assessment, member: &MemberStatus) -> bool {
     assessment

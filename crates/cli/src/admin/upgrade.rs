@@ -17,7 +17,7 @@ use trellis_api::{
 use super::{
     earlier_release,
     scale::ordinal,
-    status::{PROBING_STATUS_PATH, StatusSummary, counts, print_result},
+    status::{PROBING_STATUS_PATH, StatusSummary, counts, has_quorum, print_result},
 };
 use crate::{
     args::AdminArgs,
@@ -329,10 +329,8 @@ fn check_replicas(
     let majority = status.voters().count() / 2 + 1;
     // A recovery must be able to stop a cluster that has lost its quorum. An unknown verdict does
     // not prove that loss, because every election causes one.
-    let present = status.voters().filter(|voter| voter.present).count();
-    // A drained voter is absent but still votes, so a leader may have a quorum without that count.
-    let has_quorum = present >= majority || status.voters().any(|voter| voter.leader);
-    if !has_quorum || (remaining >= majority && assessment.failure_tolerance.is_some()) {
+    let keeps_quorum = remaining >= majority && assessment.failure_tolerance.is_some();
+    if keeps_quorum || !has_quorum(&status.members) {
         return Ok(Some(format!(
             "{change}, which remain members until `trellis scale` removes them"
         )));
