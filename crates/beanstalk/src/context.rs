@@ -71,7 +71,9 @@ pub(crate) struct FrontendContext {
     /// The rest of that limit, for bodies that wait for a permit before they are fetched. The two
     /// are separate, so that the other replies of waiting connections cannot block every fetch.
     pub fetched_bodies: Budget,
-    /// The most that one fetch reserves. Two bodies of any size can thus be sent at once.
+    /// The most that one fetch reserves from `fetched_bodies`, even if its body is larger. It is
+    /// half of the share that all large bodies have together, so two bodies of any size can be
+    /// sent at once.
     pub fetch_charge_max: usize,
     /// See [`FrontendSettings::read_ahead_bytes_max`].
     pub read_ahead: Arc<AllowancePool>,

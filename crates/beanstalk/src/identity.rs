@@ -23,7 +23,7 @@ use crate::allowance::{Allowance, AllowancePool};
 pub struct Clients {
     access: ClientAccess,
     connections_max: usize,
-    /// The node's pool.
+    /// The node's limit on watches. Each client counts its own in an empty copy of this pool.
     watches: Arc<AllowancePool>,
     /// The keys are names from the access file. All clients without an entry have the empty name.
     usage: Mutex<BTreeMap<String, Arc<Usage>>>,

@@ -65,8 +65,9 @@ struct IdentityRecord {
     /// Encoded like `cluster`.
     #[prost(bytes = "vec", tag = "8")]
     replaced_cluster: Vec<u8>,
-    /// Always set by this release. Releases before 0.6.0 drop the field when they rewrite the
-    /// record, which they do at every start.
+    /// Whether the release that last ran this node keeps the file `clock` up to date. This release
+    /// always sets it. Releases before 0.6.0 drop the field when they rewrite the record, which
+    /// they do at every start.
     #[prost(bool, tag = "9")]
     maintains_clock_file: bool,
     #[prost(string, repeated, tag = "10")]

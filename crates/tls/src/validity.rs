@@ -4,8 +4,8 @@ use tokio::sync::watch;
 
 use crate::certificates::lifetime::unix_now;
 
-/// Tracks the local files with which a handshake was performed. It must be created before the
-/// handshake, so that it misses no reload.
+/// Tells whether the certificate files that this side used for a handshake are still current.
+/// Create this value before the handshake starts, so that it also notices a reload during it.
 #[derive(Debug)]
 pub struct HandshakeValidity {
     pub(crate) reloads: watch::Receiver<()>,

@@ -25,7 +25,8 @@ pub(super) enum Owner {
     Client(usize),
     Connection(usize),
     LargeBodies,
-    /// Peeks share an owner, so that workers do not queue behind them.
+    /// All peeks have one share of the budget and one turn together, so that workers do not queue
+    /// behind many of them.
     Peeks,
     /// A slow group must not delay the bodies of this one.
     OtherGroups,

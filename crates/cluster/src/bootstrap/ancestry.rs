@@ -67,8 +67,9 @@ impl Ancestry {
             || self.ancestors.iter().any(|id| other.descends_from(*id))
     }
 
-    /// Whether this node may have changes that `other` lacks. A cluster that has run does not
-    /// report how old its data was, and several log entries can have the same time.
+    /// Whether this node may have changes that `other` lacks. Only data with an earlier time is
+    /// known to have none. Equal times prove nothing, because several log entries can have the same
+    /// time. A cluster that has run reports no time, so it cannot be compared.
     pub(super) fn may_be_newer_than(&self, other: &Self) -> bool {
         let times = self.unstarted_data_ms.zip(other.unstarted_data_ms);
         times.is_none_or(|(own_ms, other_ms)| own_ms >= other_ms)

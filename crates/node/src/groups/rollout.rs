@@ -43,7 +43,8 @@ const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// changes to their addresses.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
-/// How often a leader counts stranded jobs again. Only a new table can strand further tubes.
+/// How often a leader recounts the jobs that its group stores in tubes that another group owns. It
+/// does so only while there are some, because only a new table can add such tubes.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Whether the group that sent `reply` has `table`. The version does not show that, because a group

@@ -126,7 +126,8 @@ impl RecentPolls {
             .is_some_and(|at| is_within(WORKER_GAP, at, now))
     }
 
-    /// Whether the session has recently asked `tube`, which it must serve.
+    /// Whether the session has recently asked `tube` for a job. The caller passes only tubes that
+    /// the session is a worker of.
     pub(crate) fn is_asking(&self, tube: &TubeName, now: Instant) -> bool {
         match self.tubes.get(tube) {
             Some(last) => is_within(WORKER_GAP, last.at, now),

@@ -148,8 +148,9 @@ pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, 
 /// Receives the keys and values of a scan in key order, and returns false to end the scan.
 pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
 
-/// Reads the unresolved failed jobs of a move's source with `scan`. Calls `write` with the exit and
-/// the latest report of each, at their locations in the target (ADR 0040).
+/// Copies the unresolved failed jobs of a segment that is about to be deleted (`moved.source`) to a
+/// retained segment (`moved.target`). It reads them with `scan`, and calls `write` with the exit
+/// and the latest report of each job, at their new locations (ADR 0040).
 pub fn move_failed_jobs(
     moved: FailedJobMove,
     scan: impl Fn(Range<Vec<u8>>, &mut Visitor<'_>) -> io::Result<()>,
@@ -211,7 +212,8 @@ struct FailedJobRecords {
     exit: Option<(HistoryRecord, Bytes)>,
     /// The latest report, with its position.
     report: Option<(u64, HistoryRecord)>,
-    /// False if the index entry is a hash collision.
+    /// Whether a record shows that the job has failed. The index of failed jobs is keyed by a hash,
+    /// so it can also lead to a job that has not.
     has_failed: bool,
     is_resolved: bool,
 }

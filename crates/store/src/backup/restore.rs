@@ -291,8 +291,10 @@ impl StateImport {
                 cluster_id: cluster.halves(),
             });
         }
-        // Retention periods ran until the backup was taken. A timer may have been overdue at that
-        // time, so the pause starts no later than just before the next timer.
+        // Retention periods ran until the backup was taken, and pause from then until the restored
+        // cluster starts. A message may have been due to expire slightly earlier, without having
+        // been removed yet. A pause that began after that time would not protect it, so the pause
+        // starts no later than just before the next timer.
         let next_timer = machine.next_due().map(|next_timer| next_timer.before_ms(1));
         new_meta.pause_retention(
             next_timer.map_or(backup_time, |next_timer| next_timer.min(backup_time)),

@@ -73,7 +73,8 @@ pub(crate) struct Generation {
 
 /// A reader that must act before later windows change the database.
 pub(super) trait WindowObserver: Send + Sync {
-    /// The writer calls this before it writes any part of the window that ends at `index`.
+    /// The writer calls this before it writes any part of a window, which is a batch of changed
+    /// rows. `index` is that of the last log entry whose changes the window contains.
     fn before_window(&self, index: u64);
 }
 

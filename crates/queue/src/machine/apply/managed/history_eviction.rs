@@ -132,8 +132,10 @@ impl Machine {
         let Some((number, recent)) = segments.find(|(_, segment)| !segment.is_retained()) else {
             return oldest;
         };
-        // With a limit of 8 MiB, failed jobs go if less than 1 MiB of recent records would remain.
-        // They never go while they take at most 4 MiB, or for a segment that cannot fit anyway.
+        // Recent records are normally deleted before failed jobs, but failed jobs must not crowd
+        // them out. With a limit of 8 MiB, the oldest segment is deleted instead of `recent` if
+        // less than 1 MiB of recent records would remain, and failed jobs take more than 4 MiB. If
+        // `recent` alone exceeds the limit, deleting failed jobs could not make it fit.
         let remaining_bytes = history
             .bytes
             .saturating_sub(retained_bytes)
