@@ -143,6 +143,7 @@ impl RouterTask {
                 .0
                 .with_sessions(|sessions| (sessions.drain_mode, sessions.dismissed_at(self.id)));
             self.router.draining = drain_mode;
+            self.router.down_groups = self.data_plane.0.sharding.outages.down_groups();
             let next_check = dismissed_at
                 .map(|at| self.dismiss(at))
                 .into_iter()

@@ -23,7 +23,6 @@ pub struct Groups {
     pub(crate) context: Arc<ClusterContext>,
     pub(crate) data_plane: DataPlane,
     pub(super) forwarding: Arc<Forwarding>,
-    pub(super) unreachable: Arc<Mutex<Vec<UnreachableGroup>>>,
     /// The feature levels that the other groups reported at the latest check.
     pub(super) levels: Arc<Mutex<BTreeMap<GroupId, u32>>>,
 }
@@ -34,7 +33,6 @@ impl Groups {
             context,
             data_plane,
             forwarding: Arc::default(),
-            unreachable: Arc::default(),
             levels: Arc::default(),
         }
     }
@@ -87,7 +85,21 @@ impl Groups {
 
     /// Returns the other groups that this node could not reach at its latest check.
     pub fn unreachable(&self) -> Vec<UnreachableGroup> {
-        self.unreachable.lock().clone()
+        self.data_plane.0.sharding.outages.reports()
+    }
+
+    pub(super) fn set_level(&self, group: GroupId, level: Option<u32>) {
+        let mut levels = self.levels.lock();
+        match level {
+            Some(level) => levels.insert(group, level),
+            None => levels.remove(&group),
+        };
+    }
+
+    /// Whether `group` has been unreachable for so long that requests for it are refused at once.
+    pub(super) fn is_down(&self, group: GroupId) -> bool {
+        let outages = &self.data_plane.0.sharding.outages;
+        outages.down_groups().contains(&group)
     }
 
     /// Adds the new cluster at the peer address `address` as another group.

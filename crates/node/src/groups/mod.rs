@@ -42,6 +42,7 @@ mod lineage;
 pub(crate) mod link;
 mod merge;
 pub(crate) mod notify;
+mod outages;
 mod overview;
 pub(crate) mod probe;
 pub(crate) mod reachability;

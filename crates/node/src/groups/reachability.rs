@@ -1,95 +1,172 @@
-//! Checks regularly whether this node can reach each other group, for its status and metrics.
+//! Checks regularly whether this node can reach each other group. The results decide which groups
+//! are [down](super::outages), and appear in the node's status and metrics.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use futures::future::join_all;
-use tokio::time::{sleep_until, timeout};
+use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use tokio::time::{sleep, sleep_until, timeout};
 use tonic::Code;
-use trellis_api::admin::UnreachableGroup;
+use tracing::{info, warn};
 use trellis_consensus::time;
 use trellis_queue::GroupEntry;
 use trellis_rpc::pb;
 use trellis_types::GroupId;
 
-use super::Groups;
+use super::{Groups, outages::CheckFailure};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The interval after a failed check. Commands may be refused until a check succeeds.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps [`Groups::unreachable`] and the groups' feature levels up to date, once the cluster is
-/// sharded.
+/// How long one node of a group may take before the next is asked too.
+const NEXT_NODE_DELAY: Duration = Duration::from_millis(100);
+
+/// Keeps the outages and the groups' feature levels up to date, once the cluster is sharded.
 pub(crate) async fn check_other_groups(groups: Groups) {
-    let mut tables = groups.data_plane.0.sharding.subscribe();
-    if tables.wait_for(Option::is_some).await.is_err() {
-        return;
-    }
-    loop {
-        sleep_until(time::next_tick(CHECK_INTERVAL)).await;
-        let Some((home, table)) = groups.routing() else {
+    let sharding = &groups.data_plane.0.sharding;
+    let mut tables = sharding.subscribe();
+    let mut previous = Vec::new();
+    while let Ok(routing) = tables
+        .wait_for(Option::is_some)
+        .await
+        .map(|now| now.clone())
+    {
+        let Some((home, table)) = routing else {
             continue;
         };
-        let others: Vec<_> = (table.groups.iter())
-            .filter(|group| group.number != home && !group.addresses.is_empty())
+        // What is known of a group no longer holds once it has been replaced or has moved.
+        let is_unchanged = |number| {
+            table
+                .group(number)
+                .is_some_and(|new| previous.contains(new))
+        };
+        sharding.outages.retain(is_unchanged);
+        groups
+            .levels
+            .lock()
+            .retain(|number, _| is_unchanged(*number));
+        previous.clone_from(&table.groups);
+
+        // Each group has its own loop, so that a frozen one does not delay the return of another.
+        let is_other = |group: &&GroupEntry| group.number != home && !group.addresses.is_empty();
+        let others = table.groups.iter().filter(is_other);
+        let watchers: Vec<_> = others
+            .map(|group| watch_group(&groups, home, group))
             .collect();
-        let checks = others.iter().map(|group| check_group(&groups, home, group));
-        let results = join_all(checks.collect::<Vec<_>>()).await;
-        let mut levels = BTreeMap::new();
-        let mut unreachable = Vec::new();
-        for (group, result) in others.iter().zip(results) {
-            match result {
-                Ok(level) => levels.extend(level.map(|level| (group.number, level))),
-                Err(failure) => unreachable.push(failure),
+        let has_other_groups = !watchers.is_empty();
+        let change =
+            tables.wait_for(|new| new.as_ref().is_none_or(|(_, new)| new.groups != previous));
+        tokio::select! {
+            biased;
+            changed = change => {
+                if changed.is_err() {
+                    return;
+                }
             }
+            _ = join_all(watchers), if has_other_groups => {}
         }
-        *groups.levels.lock() = levels;
-        *groups.unreachable.lock() = unreachable;
     }
 }
 
-/// Probes the group's nodes in turn until one serves clients, and returns its feature level.
+/// Never returns.
+async fn watch_group(groups: &Groups, home: GroupId, group: &GroupEntry) {
+    let context = &groups.data_plane.0;
+    let outages = &context.sharding.outages;
+    let shard = group.number;
+    let mut interval = CHECK_INTERVAL;
+    loop {
+        sleep_until(time::next_tick(interval)).await;
+        let started_at = time::now();
+        match check_group(groups, home, group).await {
+            Ok(level) => {
+                interval = CHECK_INTERVAL;
+                groups.set_level(shard, level);
+                if outages.on_successful_check(shard) {
+                    info!(%shard, "the shard is reachable again");
+                }
+            }
+            Err(failure) => {
+                interval = RECHECK_INTERVAL;
+                groups.set_level(shard, None);
+                let why = failure.reason.clone();
+                let limit = context.settings.commit_timeout;
+                if outages.on_failed_check(shard, failure, started_at, time::now(), limit) {
+                    warn!(%shard, why, "the shard is down; refusing its commands until it returns");
+                }
+            }
+        }
+    }
+}
+
+/// Probes the group's nodes until one serves clients, and returns its feature level.
 async fn check_group(
     groups: &Groups,
     home: GroupId,
     group: &GroupEntry,
-) -> Result<Option<u32>, UnreachableGroup> {
-    let number = group.number;
-    let mut reason = None;
-    for address in groups.addresses(group) {
-        let probe = async {
-            let mut client = groups.client(number, address)?;
-            client.probe(pb::ProbeRequest {}).await
-        };
-        match timeout(CHECK_TIMEOUT, probe).await {
-            Ok(Ok(reply)) => {
-                let reply = reply.into_inner();
-                let cluster_id = [reply.cluster_high, reply.cluster_low];
-                reason = Some(if cluster_id != [0, 0] && cluster_id != group.cluster_id {
-                    format!(
-                        "another copy of it runs at {address}; to use that copy, run `trellis group replace {number} \
-                         {address}`"
-                    )
-                } else if reply.node == 0 {
-                    format!(
-                        "{address} responds, but serves no clients; the shard may have lost its quorum"
-                    )
-                } else {
-                    return Ok(reply.feature_level);
-                });
-            }
-            // A node that supports only feature level 2 has no `Probe` call.
-            Ok(Err(status)) if status.code() == Code::Unimplemented => return Ok(None),
-            Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
-                reason = Some(format!(
-                    "the cluster at {address} does not accept this one as shard {home}; after a restore or recovery, \
-                     run `trellis group replace`"
-                ));
-            }
-            _ => {}
+) -> Result<Option<u32>, CheckFailure> {
+    let mut probes = FuturesUnordered::new();
+    for (position, address) in (0..).zip(groups.addresses(group)) {
+        probes.push(async move {
+            sleep(NEXT_NODE_DELAY * position).await;
+            check_node(groups, home, group, address).await
+        });
+    }
+    let mut failure = None;
+    while let Some(result) = probes.next().await {
+        match result {
+            Ok(level) => return Ok(level),
+            Err(cause) => failure = failure.or(cause),
         }
     }
-    let addresses = group.addresses.join(", ");
-    Err(UnreachableGroup {
-        group: number,
-        reason: reason.unwrap_or_else(|| format!("no node responds at {addresses}")),
-    })
+    Err(failure.unwrap_or_else(|| CheckFailure {
+        reason: format!("no node responds at {}", group.addresses.join(", ")),
+        is_other_copy: false,
+    }))
+}
+
+/// The error is `None` if the node does not respond.
+async fn check_node(
+    groups: &Groups,
+    home: GroupId,
+    group: &GroupEntry,
+    address: &str,
+) -> Result<Option<u32>, Option<CheckFailure>> {
+    let number = group.number;
+    let probe = async {
+        let mut client = groups.client(number, address)?;
+        client.probe(pb::ProbeRequest {}).await
+    };
+    let reply = match timeout(CHECK_TIMEOUT, probe).await {
+        Ok(Ok(reply)) => reply.into_inner(),
+        // A node that supports only feature level 2 has no `Probe` call.
+        Ok(Err(status)) if status.code() == Code::Unimplemented => return Ok(None),
+        Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
+            return Err(Some(CheckFailure {
+                reason: format!(
+                    "the cluster at {address} does not accept this one as shard {home}; after a restore or recovery, \
+                     run `trellis group replace`"
+                ),
+                is_other_copy: false,
+            }));
+        }
+        Ok(Err(_)) | Err(_) => return Err(None),
+    };
+    let cluster_id = [reply.cluster_high, reply.cluster_low];
+    let is_other_copy = cluster_id != [0, 0] && cluster_id != group.cluster_id;
+    let reason = if is_other_copy {
+        format!(
+            "another copy of it runs at {address}; to use that copy, run `trellis group replace {number} {address}`"
+        )
+    } else if reply.node == 0 {
+        format!("{address} responds, but serves no clients; the shard may have lost its quorum")
+    } else {
+        return Ok(reply.feature_level);
+    };
+    Err(Some(CheckFailure {
+        reason,
+        is_other_copy,
+    }))
 }

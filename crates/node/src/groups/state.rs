@@ -12,6 +12,7 @@ use trellis_types::GroupId;
 use super::{
     link::{group_client::GroupClient, pool::LinkPool},
     notify::Notifier,
+    outages::Outages,
 };
 
 /// A node's sharding state.
@@ -20,6 +21,7 @@ pub(crate) struct ShardingState {
     pub(super) table: watch::Sender<Option<(GroupId, Arc<RoutingTable>)>>,
     pub(crate) notifier: Notifier,
     pub(super) links: LinkPool,
+    pub(super) outages: Outages,
     pub(crate) client: Arc<GroupClient>,
     /// The number of clients that have a router.
     pub(super) routed_clients: AtomicU64,
@@ -35,6 +37,7 @@ impl Default for ShardingState {
             table: watch::Sender::new(None),
             notifier: Notifier::default(),
             links: LinkPool::default(),
+            outages: Outages::default(),
             client: Arc::default(),
             routed_clients: AtomicU64::new(0),
             multi_group_waiters: AtomicU64::new(0),

@@ -277,11 +277,7 @@ impl Router {
         }
         self.retry_unconfirmed(group, retry_at);
         self.on_polled_session_lost(group, now);
-        if self
-            .tube_references()
-            .iter()
-            .any(|(tube, _)| self.table.owner(tube) == group)
-        {
+        if self.keeps_tube_in(group) {
             // Until then, an empty tube that only this client uses does not exist.
             let delay = match end {
                 GroupSessionEnd::Unreachable => REFERENCE_TIMEOUT,

@@ -3,6 +3,10 @@
 //! A tube exists only while it has jobs or references, so the group that owns a used or watched
 //! tube must hold a reference for this client. The router registers these references whenever it
 //! opens a session, and moves them when the routing table changes.
+//!
+//! The tube `default` is the exception. It always exists, and every connection starts by using and
+//! watching it. A session for those references alone would make every client of every group depend
+//! on its owner, so they are registered only once a command has opened a session there.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -14,7 +18,7 @@ use trellis_queue::RoutingTable;
 use trellis_types::{GroupId, JobId, TubeName};
 use trellis_wire::beanstalk::Request;
 
-use super::{ExpectedReply, GroupRequest, RouteState, Router, RouterAction};
+use super::{ExpectedReply, GroupRequest, REFERENCE_TIMEOUT, RouteState, Router, RouterAction};
 use crate::{SessionReply, SessionRequest, TubeRefChange};
 
 impl Router {
@@ -37,7 +41,7 @@ impl Router {
             self.send_reference(old_owner, tube_ref(false));
             if already_open.contains(&new_owner) {
                 self.send_reference(new_owner, tube_ref(true));
-            } else {
+            } else if !tube.is_default() {
                 self.open(new_owner);
             }
         }
@@ -65,6 +69,12 @@ impl Router {
     pub(super) fn tube_references(&self) -> Vec<(TubeName, bool)> {
         let watched = self.watched.iter().map(|tube| (tube.clone(), true));
         watched.chain([(self.used.clone(), false)]).collect()
+    }
+
+    /// Whether the client refers to a tube of `group` that may exist only because of that.
+    pub(super) fn keeps_tube_in(&self, group: GroupId) -> bool {
+        let mut tubes = self.watched.iter().chain([&self.used]);
+        tubes.any(|tube| !tube.is_default() && self.table.owner(tube) == group)
     }
 
     /// Returns the groups involved in a reserve: the owners of the watched tubes, and those in
@@ -157,6 +167,23 @@ impl Router {
         }
     }
 
+    /// Adds a reference without waiting for `group`. If there is no session, the next one registers
+    /// it.
+    pub(super) fn add_reference_later(
+        &mut self,
+        group: GroupId,
+        tube_ref: TubeRefChange,
+        now: Instant,
+    ) {
+        if self.sessions.contains_key(&group) {
+            self.send_reference(group, tube_ref);
+        } else if !tube_ref.tube.is_default() {
+            self.reopen_at
+                .entry(group)
+                .or_insert(now + REFERENCE_TIMEOUT);
+        }
+    }
+
     /// Drops the client's reference to a tube. `reply` is withheld until the group acknowledges
     /// this, so that a later read sees the change.
     pub(super) fn drop_reference(
@@ -175,6 +202,10 @@ impl Router {
             is_watch,
             is_add: false,
         };
+        if self.down_groups.contains(&group) {
+            self.send_reference(group, tube_ref);
+            return RouteState::Done(reply);
+        }
         self.send(
             group,
             SessionRequest::TubeRef(Box::new(tube_ref)),
@@ -228,7 +259,13 @@ impl Router {
             .collect();
         let due: Vec<_> = due.into_iter().map(|(group, _)| *group).collect();
         for group in due {
-            self.open(group);
+            if !self.keeps_tube_in(group) {
+                self.reopen_at.remove(&group);
+            } else if self.down_groups.contains(&group) {
+                self.reopen_at.insert(group, now + REFERENCE_TIMEOUT);
+            } else {
+                self.open(group);
+            }
         }
     }
 }

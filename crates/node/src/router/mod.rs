@@ -113,6 +113,9 @@ pub(crate) struct Router {
     /// When to reopen the session in each unreachable group that owns a tube that the client uses
     /// or watches.
     reopen_at: BTreeMap<GroupId, Instant>,
+    /// The groups that this node has been unable to reach for the group timeout. A command for one
+    /// of them is refused at once, because waiting would only occupy the client.
+    pub(crate) down_groups: BTreeSet<GroupId>,
     /// The node is in drain mode (SIGUSR1) and rejects puts.
     pub(crate) draining: bool,
     /// The client has closed its sending side.
@@ -217,7 +220,6 @@ impl Slot {
 impl Router {
     pub(crate) fn new(home: GroupId, table: Arc<RoutingTable>, group_timeout: Duration) -> Self {
         let default = TubeName::default_tube();
-        let owner = table.owner(&default);
         let mut router = Self {
             table,
             home,
@@ -234,6 +236,7 @@ impl Router {
             reserved_jobs: BTreeSet::new(),
             unresponsive: BTreeMap::new(),
             reopen_at: BTreeMap::new(),
+            down_groups: BTreeSet::new(),
             draining: false,
             has_hung_up: false,
             input_ended: false,
@@ -247,7 +250,6 @@ impl Router {
             actions: Vec::new(),
         };
         router.open(home);
-        router.open(owner);
         router
     }
 

@@ -1,7 +1,7 @@
 //! The state of a request that waits for several groups, or for the confirmation of a reservation.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -23,6 +23,8 @@ pub(super) struct MultiGroupReserve {
     /// The groups that are not responding, and since when. The reserve proceeds without waiting for
     /// them.
     pub(super) unresponsive_since: BTreeMap<GroupId, Instant>,
+    /// The groups that the current round has not polled, because they were down when it started.
+    pub(super) skipped: BTreeSet<GroupId>,
     /// When the current round of polls started.
     pub(super) polled_at: Instant,
     /// When to poll again if no notification arrives.

@@ -54,9 +54,10 @@ impl Router {
                 RouteState::Done(SessionReply::NotResumed(ResumeRefusal::OtherGroup))
             }
             Plan::Send(group, request) => {
-                if waited >= self.group_timeout
-                    && !may_keep_waiting(&self.slots[index].request, waited)
-                {
+                let original = &self.slots[index].request;
+                let is_futile = self.down_groups.contains(&group) && !self.names_held_job(original);
+                let has_timed_out = is_futile || waited >= self.group_timeout;
+                if has_timed_out && !may_keep_waiting(original, waited) {
                     RouteState::Done(timeout_reply(&request))
                 } else {
                     let request = self.numbered(index, group, request);
@@ -68,11 +69,12 @@ impl Router {
             }
             Plan::AddReference(tube_ref) => {
                 let group = self.table.owner(&tube_ref.tube);
-                if waited >= REFERENCE_TIMEOUT && group != self.home {
-                    self.reopen_at
-                        .entry(group)
-                        .or_insert(now + REFERENCE_TIMEOUT);
-                    self.on_reference_added(index, number, SessionReply::Using(tube_ref.tube))
+                let is_late = waited >= REFERENCE_TIMEOUT || self.down_groups.contains(&group);
+                let is_needless = tube_ref.tube.is_default() && !self.sessions.contains_key(&group);
+                if group != self.home && (is_late || is_needless) {
+                    let reply = SessionReply::Using(tube_ref.tube.clone());
+                    self.add_reference_later(group, tube_ref, now);
+                    self.on_reference_added(index, number, reply)
                 } else if waited >= self.group_timeout {
                     RouteState::Done(SessionReply::InternalError)
                 } else {
@@ -96,16 +98,18 @@ impl Router {
             }
             Plan::Gather => {
                 let groups: Vec<_> = self.live_groups().collect();
-                for group in &groups {
-                    let request = self.with_tubes(&self.slots[index].request, Vec::new());
-                    self.send(*group, request, ExpectedReply::Part(number));
+                let request = self.slots[index].request.clone();
+                let mut parts =
+                    PartialReplies::new(&request, groups.clone(), now, self.group_timeout);
+                for group in groups {
+                    if self.down_groups.contains(&group) {
+                        parts.mark_missing(group);
+                    } else {
+                        let request = self.with_tubes(&request, Vec::new());
+                        self.send(group, request, ExpectedReply::Part(number));
+                    }
                 }
-                RouteState::Gathering(PartialReplies::new(
-                    &self.slots[index].request,
-                    groups,
-                    now,
-                    self.group_timeout,
-                ))
+                RouteState::Gathering(parts)
             }
             Plan::MultiGroupReserve => {
                 self.start_reserve(index, now);
@@ -126,6 +130,22 @@ impl Router {
         };
         self.slots[index].state = state;
         true
+    }
+
+    /// Whether `request` concerns a job that the client has reserved. Refusing it early could make
+    /// the job run again.
+    fn names_held_job(&self, request: &SessionRequest) -> bool {
+        match request.as_beanstalk() {
+            Some(
+                Request::Delete(job)
+                | Request::Release { job, .. }
+                | Request::Bury { job, .. }
+                | Request::Touch(job)
+                | Request::Peek(job)
+                | Request::StatsJob(job),
+            ) => self.reserved_jobs.contains(job),
+            _ => false,
+        }
     }
 
     /// Whether the request at `index` must wait for the first one, whose result could affect it.

@@ -16,7 +16,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -52,6 +52,7 @@ impl Router {
                 .keys()
                 .map(|group| (*group, now))
                 .collect(),
+            skipped: BTreeSet::new(),
             polled_at: now,
             next_poll: now,
             phase: ReservePhase::Polling,
@@ -59,12 +60,13 @@ impl Router {
         self.poll_all(now);
     }
 
-    /// Polls all groups concurrently. Unresponsive groups are polled at most once per
-    /// [`POLL_TIMEOUT`].
+    /// Polls all groups concurrently, except those that are down. Unresponsive groups are polled at
+    /// most once per [`POLL_TIMEOUT`].
     fn poll_all(&mut self, now: Instant) {
         self.last_poll_number += 1;
         let number = self.last_poll_number;
         let groups = self.reserve_groups();
+        let down = &groups & &self.down_groups;
         let Some(reserve) = self.reserve_mut() else {
             return;
         };
@@ -72,7 +74,15 @@ impl Router {
         reserve.polled_at = now;
         reserve.phase = ReservePhase::Polling;
         reserve.results = groups.iter().map(|group| (*group, None)).collect();
-        for group in groups {
+        for group in &down {
+            reserve.unresponsive_since.entry(*group).or_insert(now);
+        }
+        reserve.skipped.clone_from(&down);
+        // No result would arrive to advance the reserve.
+        if down == groups {
+            self.advance_reserve(now);
+        }
+        for group in &groups - &down {
             match self.unresponsive.get_mut(&group) {
                 Some(sent_at) if now - *sent_at < POLL_TIMEOUT => continue,
                 Some(sent_at) => *sent_at = now,
@@ -208,9 +218,12 @@ impl Router {
         {
             return;
         }
+        let down = self.down_groups.clone();
         let Some(reserve) = self.reserve_mut() else {
             return;
         };
+        let is_down = |group| down.contains(group) || reserve.skipped.contains(group);
+        let are_all_down = missing.iter().all(is_down);
         let responses = || {
             reserve
                 .results
@@ -238,9 +251,10 @@ impl Router {
             }
         } else if missing.is_empty() {
             self.finish_reserve(SessionReply::TimedOut);
-        } else if reserve
-            .give_up_at(group_timeout)
-            .is_some_and(|at| at <= now)
+        } else if are_all_down
+            || reserve
+                .give_up_at(group_timeout)
+                .is_some_and(|at| at <= now)
         {
             // An unreachable group may have a job, so `TIMED_OUT` could be wrong.
             self.finish_reserve(SessionReply::InternalError);

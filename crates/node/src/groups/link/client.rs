@@ -15,6 +15,7 @@ use tokio::{
     time::{Interval, interval, timeout},
 };
 use tonic::Status;
+use trellis_consensus::time;
 use trellis_queue::GroupEntry;
 use trellis_rpc::{ChannelKind, pb};
 use trellis_types::GroupId;
@@ -227,6 +228,9 @@ impl LinkTask {
                 }
                 message = downstream.next() => {
                     let Some(Ok(batch)) = message else { return };
+                    if batch.events.iter().any(is_reply) {
+                        self.data_plane.0.sharding.outages.on_reply(self.group, time::now());
+                    }
                     if self.link.dispatch(batch) {
                         self.remove_from_pool(true);
                     }
@@ -251,6 +255,12 @@ impl LinkTask {
             }
         }
     }
+}
+
+/// A node that serves no clients keeps an open link, but only ends its sessions.
+fn is_reply(event: &pb::LinkEvent) -> bool {
+    let kind = event.event.as_ref().and_then(|event| event.kind.as_ref());
+    matches!(kind, Some(pb::group_event::Kind::Replies(_)))
 }
 
 fn next_batch(

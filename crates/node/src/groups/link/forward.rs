@@ -15,6 +15,7 @@ use tokio::{
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Code, ConnectError, Status, Streaming};
 use trellis_cluster::DataPlaneControl;
+use trellis_consensus::time;
 use trellis_rpc::{
     GRPC_MESSAGE_BYTES_MAX,
     pb::{ForwardedCaller, ForwardedChunk, ForwardedRequest, WorkerDownstream, WorkerUpstream},
@@ -94,11 +95,18 @@ impl Groups {
     ) -> Result<ForwardedResponse, ForwardError> {
         let routing = self.routing().ok_or(ForwardError::Unreachable)?;
         let group = routing.1.group(to).ok_or(ForwardError::Unreachable)?;
+        if self.is_down(to) {
+            return Err(ForwardError::Unreachable);
+        }
         let is_read_only = matches!(&*request.method, "GET" | "HEAD");
         let mut last_error = ForwardError::Unreachable;
         for address in self.addresses(group) {
             match send_request(self, to, address, request.clone()).await {
-                Ok(response) if !response.head.not_serving => return Ok(response),
+                Ok(response) if !response.head.not_serving => {
+                    let outages = &self.data_plane.0.sharding.outages;
+                    outages.on_reply(to, time::now());
+                    return Ok(response);
+                }
                 Ok(_) => {}
                 Err(status) if is_unsupported(&status) => last_error = ForwardError::Unsupported,
                 Err(status) if is_memory_refusal(&status) => last_error = ForwardError::NoMemory,
@@ -122,6 +130,9 @@ impl Groups {
     ) -> Result<RemoteWorker, ForwardError> {
         let routing = self.routing().ok_or(ForwardError::Unreachable)?;
         let group = routing.1.group(group).ok_or(ForwardError::Unreachable)?;
+        if self.is_down(group.number) {
+            return Err(ForwardError::Unreachable);
+        }
         let mut last_error = ForwardError::Unreachable;
         for address in self.addresses(group) {
             let (from_worker, frames) = mpsc::channel(FROM_WORKER_FRAMES);

@@ -2,6 +2,7 @@
 //! manual clock and no tasks.
 
 mod drain;
+mod outage;
 mod random;
 mod resumable;
 mod routing;
