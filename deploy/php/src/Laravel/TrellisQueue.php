@@ -6,14 +6,30 @@ namespace Trellis\Laravel;
 
 use Closure;
 use Illuminate\Queue\BeanstalkdQueue;
+use Pheanstalk\Exception\ServerInternalErrorException;
 use Trellis\Limits;
+use Trellis\Log;
 
-/** Laravel's beanstalkd queue, except that no dispatch leaves its connection out of step. */
+/**
+ * Laravel's beanstalkd queue, except that no dispatch leaves its connection out of step, and that an unavailable
+ * queue does not keep a worker from its other queues.
+ */
 final class TrellisQueue extends BeanstalkdQueue
 {
+    private ?Log $log = null;
+
     public function pop(mixed $queue = null): ?TrellisJob
     {
-        $job = parent::pop($queue);
+        $this->log ??= new Log(fn (string $message) => logger()->error($message));
+        $name = $this->getQueue($queue);
+        try {
+            $job = parent::pop($queue);
+        } catch (ServerInternalErrorException) {
+            // After an exception, a worker with `--queue=a,b` starts again at `a`, and would never ask `b`.
+            $this->log->once($name, 'unavailable', "the queue $name is unavailable; see `trellis status`");
+            return null;
+        }
+        $this->log->resolve($name);
         if ($job === null) {
             return null;
         }
