@@ -6,13 +6,14 @@ mod fault;
 mod periods;
 mod sessions;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use trellis_types::GroupId;
+use trellis_types::{GroupId, TubeName};
 
 use crate::groups::GroupMap;
 use crate::history::{
-    Call, FinalState, Header, MILLI, Nanos, NodeEvent, SECOND, clocks::ClockEvent, managed::Event,
+    Call, FinalState, Header, MILLI, Nanos, NodeEvent, Reply, SECOND, clocks::ClockEvent,
+    managed::Event,
 };
 use crate::operation::{Connection, Operation};
 use crate::stalls::{GroupStalls, LogStalls};
@@ -132,7 +133,29 @@ impl Run {
         };
         let end = op.invoked_at.saturating_add(Nanos::from(delay.0) * SECOND);
         op.reply().is_some()
-            && self.has_unexposed_node(self.groups.owners(tube), op.invoked_at, end)
+            && (self.has_unexposed_node(self.groups.owners(tube), op.invoked_at, end)
+                || self.has_job_throughout(tube, op.invoked_at, end))
+    }
+
+    /// Whether a job was put into `tube` before this period, and no client tried to delete it
+    /// before the end of the period.
+    fn has_job_throughout(&self, tube: &TubeName, from: Nanos, to: Nanos) -> bool {
+        let mut jobs = BTreeSet::new();
+        let mut deleted = BTreeSet::new();
+        for op in &self.ops {
+            match (&op.call, op.reply()) {
+                (Call::Put { tube: target, .. }, Some(Reply::Inserted { job }))
+                    if target == tube && op.completed_at < from =>
+                {
+                    jobs.insert(*job);
+                }
+                (Call::Delete { job }, _) if op.invoked_at <= to => {
+                    deleted.insert(*job);
+                }
+                _ => {}
+            }
+        }
+        !jobs.is_subset(&deleted)
     }
 
     /// Whether `op` involved only the group of the node that received it.

@@ -65,6 +65,15 @@ fn a_put_with_unknown_outcome_may_or_may_not_take_effect() {
 }
 
 #[test]
+fn a_refused_put_that_takes_effect_is_detected() {
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), Reply::Draining)
+        .op(2, 500, 510, reserve(0), reserved(7, "a"));
+    assert!(!fixture.verdict().findings.is_empty());
+}
+
+#[test]
 fn a_deleted_job_that_reappears_is_detected() {
     let deleted = || {
         let mut fixture = Fixture::new();

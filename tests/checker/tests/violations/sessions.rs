@@ -288,6 +288,20 @@ fn a_fault_of_one_node_does_not_end_a_pause() {
 }
 
 #[test]
+fn a_fault_of_all_nodes_does_not_end_the_pause_of_a_tube_with_jobs() {
+    let pause = Call::PauseTube {
+        tube: tube("t"),
+        delay: trellis_types::Seconds(9),
+    };
+    Fixture::new()
+        .op(2, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .op(2, 30, 40, pause, Reply::Paused)
+        .fault_of(KILL, &["n1", "n2", "n3"], 100, 200)
+        .op(2, 400, 410, reserve(0), reserved(1, "a"))
+        .assert_violates(I8);
+}
+
+#[test]
 fn the_verdict_shows_the_share_of_each_exemption() {
     let mut fixture = killed_worker();
     fixture
