@@ -48,7 +48,7 @@ enum Command {
     Pair(pair::PairArgs),
     /// Start a Trellis cluster and beanstalkd (without a binlog, with one, and syncing every
     /// write), and compare them. Also compare Trellis with another build, and with itself on more
-    /// runtime threads.
+    /// runtime threads or with shards.
     SideBySide(side_by_side::SideBySideArgs),
     /// Start a Trellis cluster and each installed competing system, and compare them in alternating
     /// rounds.

@@ -185,6 +185,37 @@ fn builds_and_runtimes_are_compared_in_one_table_each() {
     }
 }
 
+/// The benchmark itself fails if a job is stored in the wrong shard.
+#[test]
+fn local_and_forwarded_operations_are_compared_with_a_cluster_without_shards() {
+    let tables = tables(&side_by_side(&[
+        "--tables",
+        "shards",
+        "--pair-seconds",
+        "0.05",
+    ]));
+    let [costs, gains] = &tables[..] else {
+        panic!("{tables:?}")
+    };
+    assert_eq!((costs.len(), gains.len()), (2, 4), "{tables:?}");
+    for (row, name) in costs.iter().zip(["Put", "Cycle"]) {
+        assert_eq!((row.len(), &*row[0]), (6, name));
+        assert_is_ratio(&row[3]);
+        assert_is_ratio(&row[5]);
+    }
+    let labels = [
+        ["Put", "The owner"],
+        ["Put", "Any node"],
+        ["Cycle", "The owner"],
+        ["Cycle", "Any node"],
+    ];
+    for (row, labels) in gains.iter().zip(labels) {
+        assert_eq!(row[..2], labels);
+        let multiples: Vec<_> = row[2..].iter().map(|cell| number(cell)).collect();
+        assert_eq!(multiples.len(), 3, "{row:?}");
+    }
+}
+
 #[test]
 fn invalid_options_are_rejected_before_anything_is_measured() {
     for (args, option) in [

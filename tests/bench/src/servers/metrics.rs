@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 
 use super::ADMIN_PORT_OFFSET;
 
-/// The timeout of a request for metrics, and of the wait for a leader.
+/// The timeout of a request for metrics, and of the wait for a leader or a metric.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the index of the leader in `nodes`. It waits if an election is in progress.
@@ -20,6 +20,19 @@ pub(crate) fn find_leader(nodes: &[String]) -> anyhow::Result<usize> {
             }
         }
         ensure!(start.elapsed() < TIMEOUT, "the cluster has no leader");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Like [`read_metric`], for a figure of the replicated state. It waits while the node omits the
+/// figure, as a busy node may.
+pub(crate) fn wait_for_metric(node: &str, name: &str) -> anyhow::Result<f64> {
+    let start = Instant::now();
+    loop {
+        if let Some(value) = read_metric(node, name)? {
+            return Ok(value);
+        }
+        ensure!(start.elapsed() < TIMEOUT, "{node} does not report {name}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }

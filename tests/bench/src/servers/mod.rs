@@ -32,12 +32,13 @@ use crate::drive::{self, Protocol};
 
 pub(crate) use cgroup::Cgroup;
 pub(crate) use launcher::Launcher;
-pub(crate) use metrics::{find_leader, read_metric};
+pub(crate) use metrics::{find_leader, read_metric, wait_for_metric};
 pub(crate) use nats::SyncPolicy as NatsSync;
 pub(crate) use relay::Relay;
 pub(crate) use slow_disk::DiskControl;
 pub(crate) use trellis::{
-    ADMIN_PORT_OFFSET, api_address, create_certificate, restore_first_node, tls_address,
+    ADMIN_PORT_OFFSET, api_address, create_certificate, place_in_shard_1, restore_first_node,
+    tls_address,
 };
 pub(crate) use work_dir::WorkDir;
 

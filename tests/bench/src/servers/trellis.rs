@@ -60,6 +60,21 @@ pub(crate) fn restore_first_node(
     launcher.run(program, args.chain(flags.iter().map(String::as_str)), &[])
 }
 
+/// Assigns the tubes that match `pattern` to shard 1, through the node at `beanstalk_address`.
+pub(crate) fn place_in_shard_1(
+    program: &Path,
+    beanstalk_address: &str,
+    pattern: &str,
+    launcher: &Launcher,
+) -> anyhow::Result<()> {
+    let admin = add_to_port(beanstalk_address, ADMIN_PORT_OFFSET)?;
+    let address = format!("--addr=http://{admin}");
+    let args = ["tubes", "place", pattern, "--group=1", &address];
+    launcher
+        .run(program, args, &[])
+        .with_context(|| format!("can't assign {pattern} to shard 1"))
+}
+
 fn client_ports(nodes: u16, base_port: u16) -> Vec<u16> {
     (0..nodes).map(|node| base_port + 10 * node).collect()
 }
@@ -99,10 +114,40 @@ impl Server {
         settings: &[String],
         launcher: &Launcher,
     ) -> anyhow::Result<Self> {
-        let ports = client_ports(nodes, base_port);
+        Self::spawn_local(program, nodes, 1, base_port, settings, launcher)?.wait_until_ready()
+    }
+
+    /// Starts two shards of `nodes` nodes each, and assigns the tubes that match `pattern` to shard
+    /// 1. The targets begin with the nodes of shard 0.
+    pub(crate) fn trellis_with_two_shards(
+        program: &Path,
+        nodes: u16,
+        pattern: &str,
+        launcher: &Launcher,
+    ) -> anyhow::Result<Self> {
+        let base_port = free_ports(2 * nodes * 10)?;
+        let mut server = Self::spawn_local(program, nodes, 2, base_port, &[], launcher)?;
+        // The placement succeeds once the shards are joined. The check for readiness must follow
+        // it, because that puts a job, and a cluster that has held one cannot become a shard.
+        server.wait_until(1, |node| {
+            place_in_shard_1(program, &node.to_string(), pattern, launcher)
+        })?;
+        server.wait_until_ready()
+    }
+
+    /// Spawns `trellis local` with `nodes` nodes in each shard, and does not wait for them.
+    fn spawn_local(
+        program: &Path,
+        nodes: u16,
+        shards: u16,
+        base_port: u16,
+        settings: &[String],
+        launcher: &Launcher,
+    ) -> anyhow::Result<Self> {
+        let ports = client_ports(nodes * shards, base_port);
         let mut server = Self::new("trellis", launcher, Protocol::Beanstalk, &ports)?;
         let dir = launcher.create_subdir("cluster")?;
-        server.node_dirs = (0..nodes)
+        server.node_dirs = (0..ports.len())
             .map(|node| dir.join(format!("node-{node}")))
             .collect();
         let mut command = launcher.command(program);
@@ -110,6 +155,8 @@ impl Server {
         command.args([
             "--nodes",
             &nodes.to_string(),
+            "--groups",
+            &shards.to_string(),
             "--base-port",
             &base_port.to_string(),
         ]);
@@ -118,7 +165,7 @@ impl Server {
             command.args(["--set", setting]);
         }
         server.spawn(command)?;
-        server.wait_until_ready()
+        Ok(server)
     }
 
     /// Starts a cluster whose nodes are `round_trip` apart. `trellis local` cannot do that, because

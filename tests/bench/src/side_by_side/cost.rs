@@ -19,9 +19,9 @@ use crate::servers::{Server, WorkDir, api_address};
 use crate::thread_usage::ThreadUsage;
 use crate::{drive, table};
 
-const DEFAULT_SECONDS: f64 = 1.5;
+pub(super) const DEFAULT_SECONDS: f64 = 1.5;
 /// The length of a run's warm-up, relative to its measured period.
-const WARM_UP_FRACTION: f64 = 0.2;
+pub(super) const WARM_UP_FRACTION: f64 = 0.2;
 /// The environment variable that sets the size of a node's second runtime, which serves HTTP, SQS
 /// and webhooks.
 const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
@@ -99,10 +99,11 @@ struct Variant<'a> {
 
 /// The result of one run. CPU time and sleeps are per operation.
 #[derive(Debug, Serialize)]
-struct Sample {
-    cpu_us: f64,
+pub(super) struct Sample {
+    pub(super) cpu_us: f64,
     sleeps: f64,
-    per_second: f64,
+    pub(super) operations: u64,
+    pub(super) per_second: f64,
     /// It shows whether the binary follows [`WORKERS_VARIABLE`].
     threads_per_node: f64,
 }
@@ -232,24 +233,36 @@ impl Workload {
             seconds,
             ..args.comparison.load(mix, connections, 1)
         };
-        let result = drive::run(&Plan::new(&targets, &load, &pids)?)?;
-        ensure!(report_failures(&result), "operations failed");
-        ensure!(
-            result.operations > 0,
-            "no operation completed in {seconds} s; raise --pair-seconds"
-        );
-        let usage = result.server_cpu_cores.zip(result.server_thread_sleeps);
-        let (cores, sleeps) = usage.context("can't read the nodes' usage from /proc")?;
-        Ok(Sample {
-            cpu_us: cores / result.per_second * 1e6,
-            sleeps: sleeps as f64 / result.operations as f64,
-            per_second: result.per_second,
-            threads_per_node: read_threads(&pids)?.thread_count() as f64 / pids.len() as f64,
-        })
+        measure_load(&targets, &load, &pids)
     }
 }
 
-fn measure_idle(pids: &[u32], seconds: f64) -> anyhow::Result<Sample> {
+/// Runs `load`, and measures the processes `pids`. A failed operation is an error.
+pub(super) fn measure_load(
+    targets: &[String],
+    load: &Load,
+    pids: &[u32],
+) -> anyhow::Result<Sample> {
+    let result = drive::run(&Plan::new(targets, load, pids)?)?;
+    ensure!(report_failures(&result), "operations failed");
+    ensure!(
+        result.operations > 0,
+        "no operation completed in {} s; raise --pair-seconds",
+        load.seconds
+    );
+    let usage = result.server_cpu_cores.zip(result.server_thread_sleeps);
+    let (cores, sleeps) = usage.context("can't read the nodes' usage from /proc")?;
+    Ok(Sample {
+        cpu_us: cores / result.per_second * 1e6,
+        sleeps: sleeps as f64 / result.operations as f64,
+        operations: result.operations,
+        per_second: result.per_second,
+        threads_per_node: read_threads(pids)?.thread_count() as f64 / pids.len() as f64,
+    })
+}
+
+/// Measures the processes `pids` without a load. An operation is one second.
+pub(super) fn measure_idle(pids: &[u32], seconds: f64) -> anyhow::Result<Sample> {
     std::thread::sleep(Duration::from_secs_f64(seconds * WARM_UP_FRACTION));
     let (start, before) = (Instant::now(), read_threads(pids)?);
     std::thread::sleep(Duration::from_secs_f64(seconds));
@@ -258,6 +271,7 @@ fn measure_idle(pids: &[u32], seconds: f64) -> anyhow::Result<Sample> {
     Ok(Sample {
         cpu_us: usage.cpu_nanos as f64 / 1e3 / elapsed,
         sleeps: usage.sleeps as f64 / elapsed,
+        operations: 0,
         per_second: 0.0,
         threads_per_node: after.thread_count() as f64 / pids.len() as f64,
     })

@@ -26,11 +26,15 @@ pub(super) struct Roles {
     pub(super) followers: Vec<String>,
 }
 
+/// Returns the name of the tube in which the worker of `node` waits.
+pub(super) fn worker_tube(node: SocketAddr) -> String {
+    format!("blocked-{}", node.port())
+}
+
 impl Deployment {
     /// Connects a worker to every node, and waits until all are blocked.
     pub(super) fn new(mut server: Server) -> anyhow::Result<Self> {
-        let tube =
-            |node: SocketAddr| TubeName::parse(format!("blocked-{}", node.port()).as_bytes());
+        let tube = |node| TubeName::parse(worker_tube(node).as_bytes());
         let mut workers = Vec::new();
         for target in &server.targets {
             let mut worker = Session::open(target)?;
@@ -52,13 +56,18 @@ impl Deployment {
 
     /// Returns the current roles. It waits if an election is in progress.
     pub(super) fn roles(&self) -> anyhow::Result<Roles> {
-        let mut followers = self.server.targets.clone();
-        let leader = followers.remove(find_leader(&self.server.targets)?);
-        Ok(Roles { leader, followers })
+        Roles::find(&self.server.targets)
     }
 }
 
 impl Roles {
+    /// Returns the current roles of one shard's nodes. It waits if an election is in progress.
+    pub(super) fn find(nodes: &[String]) -> anyhow::Result<Self> {
+        let mut followers = nodes.to_vec();
+        let leader = followers.remove(find_leader(nodes)?);
+        Ok(Self { leader, followers })
+    }
+
     /// Returns a follower, or the leader if it is the only node.
     pub(super) fn follower(&self) -> &String {
         self.followers.first().unwrap_or(&self.leader)

@@ -1,5 +1,5 @@
 //! `trellis-bench side-by-side`: starts Trellis on this machine and compares it with beanstalkd,
-//! with another build, and with itself on more runtime threads.
+//! with another build, and with itself on more runtime threads or with shards.
 
 mod cost;
 mod delays;
@@ -11,6 +11,7 @@ mod patterns;
 mod proxy;
 mod proxy_delays;
 mod scenarios;
+mod shards;
 
 pub(crate) use self::options::SideBySideArgs;
 use self::options::{Report, Table};
@@ -30,6 +31,7 @@ pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
             Table::ProxyDelays => proxy_delays::run(args, &work_dir, &mut report)?,
             Table::Baseline => cost::compare_builds(args, &work_dir, &mut report)?,
             Table::Runtime => cost::compare_runtimes(args, &work_dir, &mut report)?,
+            Table::Shards => shards::run(args, &work_dir, &mut report)?,
         }
         // An error in a later table must not lose these results.
         args.comparison.write_json(&report)?;

@@ -29,6 +29,9 @@ pub(super) enum Table {
     Baseline,
     /// CPU time with the runtime of an eight-core server, beside one worker thread.
     Runtime,
+    /// CPU time of local and forwarded operations with two shards, beside a cluster without shards,
+    /// and the computed throughput of 2, 4 and 8 shards.
+    Shards,
 }
 
 /// The arguments of `trellis-bench side-by-side`.

@@ -42,15 +42,19 @@ impl<T> Pairs<T> {
         [&self.subject, &self.baseline].map(|samples| median(samples.iter().map(&metric).collect()))
     }
 
-    /// Formats the median and the range of the subject's `metric` divided by the baseline's.
-    pub(super) fn format_ratio(&self, metric: impl Fn(&T) -> f64) -> String {
+    /// Returns the median and the range of the subject's `metric` divided by the baseline's.
+    pub(super) fn ratio(&self, metric: impl Fn(&T) -> f64) -> Spread {
         let pairs = self.subject.iter().zip(&self.baseline);
         let ratios = pairs.map(|(subject, baseline)| metric(subject) / metric(baseline));
+        Spread::new(ratios.collect())
+    }
+
+    pub(super) fn format_ratio(&self, metric: impl Fn(&T) -> f64) -> String {
         let Spread {
             median,
             lowest,
             highest,
-        } = Spread::new(ratios.collect());
+        } = self.ratio(metric);
         format!("{median:.2} ({lowest:.2} to {highest:.2})")
     }
 }
