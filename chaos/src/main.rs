@@ -54,6 +54,9 @@ enum CliCommand {
         /// Directory that contains the result files (`*.jsonl`).
         #[arg(long)]
         results: PathBuf,
+        /// Directory that contains the seeded bugs (`*.patch`).
+        #[arg(long, default_value = "tests/mutations")]
+        bugs: PathBuf,
         /// Path of the full report.
         #[arg(long)]
         out: PathBuf,
@@ -138,8 +141,13 @@ fn main() -> ExitCode {
 
 fn run(command: CliCommand) -> Result<bool> {
     match command {
-        CliCommand::Report { results, out, page } => {
-            report::write(&results, &out, page.as_deref())?;
+        CliCommand::Report {
+            results,
+            bugs,
+            out,
+            page,
+        } => {
+            report::write(&results, &bugs, &out, page.as_deref())?;
             println!("{}", out.display());
             Ok(true)
         }

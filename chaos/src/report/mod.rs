@@ -11,12 +11,12 @@ use anyhow::Result;
 
 use crate::result::{RunResult, RunVerdict};
 use faults::FAULTS;
-use results::{Results, SeededBugResult, SimResult};
+use results::{Results, SimResult};
 
 /// Reads all result files in the directory `results`, writes the full report to `report_path`, and
-/// updates the totals in the manual's `page`.
-pub fn write(results: &Path, report_path: &Path, page: Option<&Path>) -> Result<()> {
-    let results = Results::read(results)?;
+/// updates the totals in the manual's `page`. The directory `bugs` has the seeded bugs' patches.
+pub fn write(results: &Path, bugs: &Path, report_path: &Path, page: Option<&Path>) -> Result<()> {
+    let results = Results::read(results, bugs)?;
     fs::write(report_path, render(&results)?)?;
     if let Some(page) = page {
         fs::write(page, summary::update(&fs::read_to_string(page)?, &results)?)?;
@@ -41,7 +41,7 @@ fn render(results: &Results) -> Result<String> {
     sections::write_groups(&mut out, results)?;
     write_runs_not_passed(&mut out, results)?;
     write_disk_tests(&mut out, &results.disks)?;
-    write_seeded_bugs(&mut out, &results.seeded)?;
+    write_seeded_bugs(&mut out, results)?;
     write!(
         out,
         "\n## Reproducing a run\n\n\
@@ -320,24 +320,16 @@ fn write_disk_tests(out: &mut String, disks: &[RunResult]) -> Result<()> {
     Ok(())
 }
 
-fn write_seeded_bugs(out: &mut String, seeded: &[SeededBugResult]) -> Result<()> {
-    if seeded.is_empty() {
-        return Ok(());
-    }
-    let found = seeded.iter().filter(|result| result.found).count();
+fn write_seeded_bugs(out: &mut String, results: &Results) -> Result<()> {
     write!(
         out,
         "\n## Seeded bugs\n\n\
-         Known classes of bugs are applied one at a time. Of the {} defined bugs, {} were run and {found} were found.\n\n\
+         Known classes of bugs are applied one at a time. {}\n\n\
          | bug | description | found by | after, s |\n\
          | --- | --- | --- | --- |\n",
-        seeded
-            .iter()
-            .map(|result| result.bugs_defined)
-            .fold(seeded.len(), usize::max),
-        seeded.len()
+        summary::seeded_totals(results, "seeded bugs")
     )?;
-    for bug in seeded {
+    for bug in &results.seeded {
         let found_by: Vec<_> = bug
             .by
             .iter()
@@ -361,6 +353,9 @@ fn write_seeded_bugs(out: &mut String, seeded: &[SeededBugResult]) -> Result<()>
             escape_cell(&found_by),
             durations.join(", ")
         )?;
+    }
+    for name in &results.seeded_not_run {
+        writeln!(out, "| {name} | | not run | |")?;
     }
     Ok(())
 }
@@ -421,9 +416,9 @@ mod tests {
         );
         assert_eq!(
             text.lines().filter(|line| line.starts_with("| ")).count(),
-            // The two tables have a row for each of the three suites and for each fault, plus a
-            // header and a separator each.
-            3 + FAULTS.len() + 4
+            // There is a row for each of the three suites and for each fault. Their tables and that
+            // of the seeded bugs have a header and a separator each.
+            3 + FAULTS.len() + 6
         );
     }
 
@@ -447,6 +442,39 @@ mod tests {
         .expect("a report");
         assert!(text.contains("| queues | 0 | 3 | 4 |"), "{text}");
         assert_eq!(text.matches("| 7 | kill-leader | 60000 | 3 |").count(), 1);
+    }
+
+    #[test]
+    fn the_patches_determine_which_seeded_bugs_count() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = dir.path();
+        for name in ["caught.patch", "missed.patch", "new.patch"] {
+            fs::write(dir.join(name), "").expect("a patch");
+        }
+        let runs = [
+            ("caught", false),
+            ("caught", true),
+            ("missed", false),
+            ("deleted", true),
+        ];
+        let lines = runs.map(|(name, found)| {
+            serde_json::json!({"seeded_bug": name, "does": "", "found": found, "by": []})
+                .to_string()
+        });
+        fs::write(dir.join("seeded-bugs.jsonl"), lines.join("\n")).expect("results");
+        let page = dir.join("page.md");
+        fs::write(&page, "# Title\n\n## Results\n\n").expect("a page");
+        let report = dir.join("report.md");
+
+        write(dir, dir, &report, Some(&page)).expect("a report");
+
+        let page = fs::read_to_string(page).expect("the page");
+        let totals = "found 1 of 3 [seeded bugs](testing.md#seeded-bugs); 1 not run.";
+        assert!(page.contains(totals), "{page}");
+        let report = fs::read_to_string(report).expect("the report");
+        assert!(report.contains("found 1 of 3 seeded bugs; 1 not run."));
+        assert!(report.contains("| new | | not run | |"), "{report}");
+        assert!(!report.contains("| deleted |"), "{report}");
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! Reads the result files of the test suites.
 
 use std::{
-    collections::BTreeMap,
-    fs,
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -18,7 +18,10 @@ pub(super) struct Results {
     pub(super) chaos: Vec<RunResult>,
     pub(super) sims: Vec<SimResult>,
     pub(super) disks: Vec<RunResult>,
+    /// The last result of each seeded bug that still exists.
     pub(super) seeded: Vec<SeededBugResult>,
+    /// The names of the seeded bugs that have no result.
+    pub(super) seeded_not_run: BTreeSet<String>,
 }
 
 /// The result of one simulation run.
@@ -52,9 +55,6 @@ pub(super) struct SeededBugResult {
     pub(super) by: Vec<Detection>,
     #[serde(default)]
     pub(super) tried: Vec<String>,
-    /// The number of seeded bugs that existed at the time of the run, or 0 in older results.
-    #[serde(default)]
-    pub(super) bugs_defined: usize,
 }
 
 /// A test that found a seeded bug, and how long it took.
@@ -68,20 +68,14 @@ pub(super) struct Detection {
 
 impl Results {
     /// Reads every `*.jsonl` file in `dir`. The fields of each line identify the suite that wrote
-    /// it.
+    /// it. The patches in `bugs_dir` determine which seeded bugs exist.
     ///
     /// # Errors
     ///
     /// The error for a line that cannot be parsed includes its file and line number.
-    pub(super) fn read(dir: &Path) -> Result<Self> {
-        let entries = fs::read_dir(dir)
+    pub(super) fn read(dir: &Path, bugs_dir: &Path) -> Result<Self> {
+        let files = list_files(dir, "jsonl")
             .with_context(|| format!("no results in {}: run `make chaos` first", dir.display()))?;
-        let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-        files.retain(|file| {
-            file.extension()
-                .is_some_and(|extension| extension == "jsonl")
-        });
-        files.sort();
         let mut results = Self::default();
         for file in files {
             for (number, line) in fs::read_to_string(&file)?.lines().enumerate() {
@@ -95,7 +89,21 @@ impl Results {
         for bug in results.seeded.drain(..) {
             newest.insert(bug.seeded_bug.clone(), bug);
         }
-        results.seeded = newest.into_values().collect();
+        let patches = list_files(bugs_dir, "patch")
+            .with_context(|| format!("cannot list the seeded bugs in {}", bugs_dir.display()))?;
+        ensure!(
+            !patches.is_empty(),
+            "no seeded bugs in {}",
+            bugs_dir.display()
+        );
+        for name in patches.iter().filter_map(|patch| patch.file_stem()) {
+            let name = name.to_string_lossy().into_owned();
+            if let Some(result) = newest.remove(&name) {
+                results.seeded.push(result);
+            } else {
+                results.seeded_not_run.insert(name);
+            }
+        }
         Ok(results)
     }
 
@@ -114,4 +122,17 @@ impl Results {
         }
         Ok(())
     }
+}
+
+/// Returns the sorted paths of the files in `dir` that have this extension.
+fn list_files(dir: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let file = entry?.path();
+        if file.extension().is_some_and(|found| found == extension) {
+            files.push(file);
+        }
+    }
+    files.sort();
+    Ok(files)
 }

@@ -19,17 +19,19 @@ pub(super) fn update(page: &str, results: &Results) -> Result<String> {
 
     let mut out = format!("{before}{HEADING}");
     write_totals(&mut out, results)?;
-    let seeded = &results.seeded;
-    if !seeded.is_empty() {
-        writeln!(
-            out,
-            "\nThe tests found {} of {} [seeded bugs](testing.md#seeded-bugs).",
-            seeded.iter().filter(|bug| bug.found).count(),
-            seeded.len()
-        )?;
-    }
+    let seeded_bugs = seeded_totals(results, "[seeded bugs](testing.md#seeded-bugs)");
+    writeln!(out, "\n{seeded_bugs}")?;
     writeln!(out, "\nBuild: {}.", builds(results).join(", "))?;
     Ok(out + after)
+}
+
+/// Returns a sentence that counts all seeded bugs, including those without a result. `label` is
+/// the text for "seeded bugs", which may be a link.
+pub(super) fn seeded_totals(results: &Results, label: &str) -> String {
+    let found = results.seeded.iter().filter(|bug| bug.found).count();
+    let not_run = results.seeded_not_run.len();
+    let total = results.seeded.len() + not_run;
+    format!("The tests found {found} of {total} {label}; {not_run} not run.")
 }
 
 /// Writes a table with the totals of each suite.
@@ -146,6 +148,6 @@ mod tests {
         let updated = update(page, &results).expect("a page");
         assert!(updated.starts_with("# Title\n\n## Results\n\n| Suite"));
         assert!(updated.contains("| 1 | 1 | 0 | 0 | 77 | 0 |"), "{updated}");
-        assert!(updated.ends_with("|\n\nBuild: 9.9.9 (abc).\n\n## Next\n\nkept\n"));
+        assert!(updated.ends_with(" not run.\n\nBuild: 9.9.9 (abc).\n\n## Next\n\nkept\n"));
     }
 }

@@ -84,7 +84,6 @@ pub(crate) fn run(root: &Path, args: &[String]) -> anyhow::Result<bool> {
     let options = Options::parse(args)?;
     let tree = Tree::read(root)?;
     let mut patches = read_patches(&tree)?;
-    let bugs_defined = patches.len();
     for name in &options.bugs {
         let exists = patches.iter().any(|patch| patch.name == *name);
         ensure!(exists, "there is no {}/{name}.patch", patch::DIRECTORY);
@@ -95,7 +94,7 @@ pub(crate) fn run(root: &Path, args: &[String]) -> anyhow::Result<bool> {
     patches.sort_by(|a, b| a.first_file.cmp(&b.first_file));
 
     let scratch = Scratch::open(root, &tree)?;
-    let mut report = Report::open(root, &scratch.dir, bugs_defined)?;
+    let mut report = Report::open(root, &scratch.dir)?;
     run_controls(&scratch, &options, &patches)?;
     for patch in &patches {
         patch.git_apply(&scratch.source, &[])?;

@@ -17,8 +17,6 @@ use super::{
 pub(super) struct Report {
     results: File,
     commit: String,
-    /// The number of patches, including those that were not selected.
-    bugs_defined: usize,
     caught: usize,
     /// The name and description of each bug that was not caught.
     missed: Vec<String>,
@@ -27,7 +25,7 @@ pub(super) struct Report {
 impl Report {
     /// Opens the file that `SEEDED_RESULTS` names, or else `results.jsonl` in `dir`. Results are
     /// appended, and the latest line for a bug supersedes earlier ones.
-    pub(super) fn open(root: &Path, dir: &Path, bugs_defined: usize) -> anyhow::Result<Self> {
+    pub(super) fn open(root: &Path, dir: &Path) -> anyhow::Result<Self> {
         let path = std::env::var_os("SEEDED_RESULTS")
             .map_or_else(|| dir.join("results.jsonl"), Into::into);
         if let Some(dir) = path.parent() {
@@ -40,7 +38,6 @@ impl Report {
         Ok(Self {
             results: File::options().create(true).append(true).open(path)?,
             commit: String::from_utf8_lossy(&commit.stdout).trim().to_owned(),
-            bugs_defined,
             caught: 0,
             missed: Vec::new(),
         })
@@ -73,7 +70,6 @@ impl Report {
             "found": is_caught,
             "by": failures,
             "tried": tried,
-            "bugs_defined": self.bugs_defined,
             "commit": self.commit,
         });
         writeln!(self.results, "{line}")?;
