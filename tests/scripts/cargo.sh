@@ -65,5 +65,6 @@ case "$packages: $* " in
     :*) set -- --workspace "$@" ;;
     *) [ "$profile" = release ] || set -- --package trellis-features "$@" ;;
 esac
+[ "$command" != test ] || sh tests/scripts/filters.sh "$@"
 # shellcheck disable=SC2086 # one or two words
 exec cargo $command "$@"

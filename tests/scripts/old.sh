@@ -1,7 +1,7 @@
 #!/bin/sh
 # Prints where the program of an earlier release is, and builds it at first: tests run it beside today's.
 #
-#   sh tests/scripts/old.sh 1a58b01
+#   sh tests/scripts/old.sh [COMMIT]    by default the last release in tests/releases.txt
 #
 # It is a debug build from this repository's history, kept in the cache.
 set -eu
@@ -9,7 +9,8 @@ set -eu
 cd "$(dirname "$0")/../.."
 . tests/scripts/cache.sh
 
-commit=${1:?which commit?}
+commit=${1-$(awk '/^[0-9]/ { commit = $2 } END { print commit }' tests/releases.txt)}
+: "${commit:?which commit?}"
 program=$BUILD_CACHE/old/$commit/trellis
 
 # Callers such as `cargo xtask test` already hold the target directory, so it must be locked first here too.

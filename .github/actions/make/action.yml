@@ -16,7 +16,7 @@ runs:
       uses: actions/cache/restore@v5
       with:
         path: ~/.cache/trellis
-        key: ${{ inputs.cache }}-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'tests/scripts/*.sh', 'crates/store/build/*') }}
+        key: ${{ inputs.cache }}-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'tests/releases.txt', 'tests/scripts/*.sh', 'crates/store/build/*') }}
         restore-keys: ${{ inputs.cache }}-${{ runner.arch }}-
     # It provides binaries of the test runner and other tools, which would otherwise be compiled.
     - uses: mamba-org/setup-micromamba@v3

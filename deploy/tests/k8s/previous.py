@@ -7,9 +7,11 @@ from pathlib import Path
 from .clients import report_loads, start_loads
 from .release import DEPLOY, Release, image_values, machines, only_on
 
-PREVIOUS_RELEASE = "ce5ddb2"
+RELEASE_ROWS = [line.split() for line in (DEPLOY.parent / "tests/releases.txt").read_text().splitlines() if line[:1].isdigit()]
+COMMITS = {version: commit for version, commit, *_ in RELEASE_ROWS}
+PREVIOUS_RELEASE = list(COMMITS.values())[-1]
 # The last release whose chart lets pods share a machine by default.
-UNSPREAD_RELEASE = "1f0abf3"
+UNSPREAD_RELEASE = COMMITS["0.1.0"]
 
 
 def install_previous(release: Release, *values: str, commit: str = PREVIOUS_RELEASE) -> None:

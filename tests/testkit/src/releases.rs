@@ -7,10 +7,13 @@ use std::{
 
 use crate::repository_path;
 
+/// One row for each release: its version, commit, data format and feature level.
+const TABLE: &str = include_str!("../../releases.txt");
+
 /// An earlier release.
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
-    /// Its commit, abbreviated as in `tests/folders` and `tests/tiers.toml`.
+    /// Its commit, abbreviated as in `tests/folders` and the names of its tests.
     pub commit: &'static str,
     /// The highest feature level that it supports.
     pub level: u32,
@@ -18,40 +21,39 @@ pub struct Release {
 
 impl Release {
     /// The first release, which has no managed queues.
-    pub const FIRST: Self = Self {
-        commit: "500ebc8",
-        level: 1,
-    };
+    pub const FIRST: Self = Self::listed("0.1.0-preview");
     /// Release 0.1.0.
-    pub const V0_1: Self = Self {
-        commit: "1f0abf3",
-        level: 2,
-    };
+    pub const V0_1: Self = Self::listed("0.1.0");
     /// Release 0.2.0.
-    pub const V0_2: Self = Self {
-        commit: "1a58b01",
-        level: 3,
-    };
+    pub const V0_2: Self = Self::listed("0.2.0");
     /// Release 0.3.0.
-    pub const V0_3: Self = Self {
-        commit: "fdfd316",
-        level: 4,
-    };
+    pub const V0_3: Self = Self::listed("0.3.0");
     /// Release 0.4.0.
-    pub const V0_4: Self = Self {
-        commit: "7a32837",
-        level: 5,
-    };
+    pub const V0_4: Self = Self::listed("0.4.0");
     /// Release 0.5.0.
-    pub const V0_5: Self = Self {
-        commit: "0a92129",
-        level: 6,
-    };
+    pub const V0_5: Self = Self::listed("0.5.0");
     /// Release 0.6.0.
-    pub const V0_6: Self = Self {
-        commit: "ce5ddb2",
-        level: 7,
-    };
+    pub const V0_6: Self = Self::listed("0.6.0");
+
+    /// Looks up a version in `tests/releases.txt`. A constant for a version that is not listed
+    /// does not compile.
+    const fn listed(version: &str) -> Self {
+        let mut lines = TABLE;
+        loop {
+            assert!(!lines.is_empty(), "tests/releases.txt lacks this version");
+            let (line, later_lines) = split_at_first(lines, b'\n');
+            let (first_word, columns) = split_at_first(line, b' ');
+            if first_word.eq_ignore_ascii_case(version) {
+                let (commit, columns) = split_at_first(columns, b' ');
+                let (_format, level) = split_at_first(columns, b' ');
+                let Ok(level) = u32::from_str_radix(level, 10) else {
+                    panic!("a level in tests/releases.txt is not a number");
+                };
+                return Self { commit, level };
+            }
+            lines = later_lines;
+        }
+    }
 
     /// Returns the path of the release's binary, and builds it first if it is not cached. Panics if
     /// the build fails.
@@ -80,5 +82,49 @@ impl Release {
             .arg(directory)
             .status();
         assert!(unpacked.expect("tar").success());
+    }
+}
+
+/// Returns the text before `separator`, and the rest without surrounding whitespace. Constants
+/// cannot call `str::split_once`.
+const fn split_at_first(text: &str, separator: u8) -> (&str, &str) {
+    let mut index = 0;
+    while index < text.len() && text.as_bytes()[index] != separator {
+        index += 1;
+    }
+    let (before, rest) = text.split_at(index);
+    (before, rest.trim_ascii())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_listed_release_has_an_archive_in_its_data_format() {
+        let rows: Vec<_> = TABLE
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .collect();
+        assert!(!rows.is_empty());
+        for row in rows {
+            let columns: Vec<_> = row.split_whitespace().collect();
+            let [version, commit, format, level] = columns[..] else {
+                panic!("'{row}' does not have four columns");
+            };
+            let release = Release::listed(version);
+            assert_eq!(release.commit, commit);
+            assert_eq!(release.level.to_string(), level);
+
+            let extracted = Command::new("tar")
+                .args(["-x", "-z", "--to-stdout", "--wildcards", "-f"])
+                .arg(repository_path(&format!("tests/folders/{commit}.tar.gz")))
+                .arg("*/FORMAT")
+                .output()
+                .expect("tar");
+            let text = String::from_utf8_lossy(&extracted.stdout);
+            let expected = format!("trellis {format}");
+            assert_eq!(text.lines().next(), Some(expected.as_str()), "{row}");
+        }
     }
 }

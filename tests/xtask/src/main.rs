@@ -2,6 +2,8 @@
 //!
 //! They are written in Rust so that they run wherever the project builds.
 
+#[cfg(test)]
+mod cargo_script;
 mod process;
 mod seeded;
 mod suite;
@@ -16,7 +18,8 @@ const USAGE: &str = "usage: cargo xtask <command>
 
   tidy            the conventions: layers, names, banned words, sizes, documents, citations
   test [--tier=TIER]… [NAME]… [NEXTEST OPTION]…
-                  the tests of these tiers (tests/tiers.toml; by default all) whose names contain one of the NAMEs
+                  the tests of these tiers (tests/tiers.toml; by default all) whose names contain one of the NAMEs;
+                  each NAME must match a test
   seeded-bugs [--only BUG,…] [--with SUITE,…] [--every] [--no-control]
                   applies each patch in tests/mutations to a copy of the sources, and checks that its test fails";
 

@@ -19,6 +19,7 @@ use report::Report;
 use tiers::{TIERS, Test, Tiers};
 
 const TIERS_FILE: &str = "tests/tiers.toml";
+const RELEASES_FILE: &str = "tests/releases.txt";
 
 /// The number of nextest thread slots per core. `.config/nextest.toml` sets how many slots each
 /// test takes.
@@ -43,11 +44,11 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
     );
     let names: Vec<_> = args
         .iter()
+        .map(String::as_str)
         .take_while(|arg| !arg.starts_with('-'))
         .collect();
 
-    let text = std::fs::read_to_string(root.join(TIERS_FILE)).context(TIERS_FILE)?;
-    let tiers = Tiers::parse(&text).context(TIERS_FILE)?;
+    let tiers = read_tiers(root)?;
     let is_selected = |tier: &str| selected.is_empty() || selected.contains(&tier);
     let unused = tiers.unused_packages(is_selected);
     let tests = list(root, &unused)?;
@@ -57,14 +58,12 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
         println!("The tier {tier} has {} tests.", members.count());
     }
 
-    let mut wanted: BTreeMap<Option<usize>, usize> = BTreeMap::new();
-    for (test, group) in tests.iter().zip(groups) {
-        if is_selected(tiers.tier_of(group))
-            && (names.is_empty() || names.iter().any(|name| test.name.contains(*name)))
-        {
-            *wanted.entry(group).or_default() += 1;
-        }
-    }
+    let candidates = tests
+        .iter()
+        .map(|test| test.name.as_str())
+        .zip(groups)
+        .filter(|(_, group)| is_selected(tiers.tier_of(*group)));
+    let mut wanted = count_matches(&candidates.collect::<Vec<_>>(), &names)?;
     let skipped = exclude_unmet(root, &tiers, &mut wanted)?;
 
     let mut report = Report::default();
@@ -81,6 +80,35 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
         succeeded = run_and_collect(nextest, &mut report).context("cargo nextest run")?;
     }
     Ok(summarize(&mut report, &skipped) && succeeded)
+}
+
+fn read_tiers(root: &Path) -> Result<Tiers> {
+    let text = std::fs::read_to_string(root.join(TIERS_FILE)).context(TIERS_FILE)?;
+    let mut tiers = Tiers::parse(&text).context(TIERS_FILE)?;
+    let releases = std::fs::read_to_string(root.join(RELEASES_FILE)).context(RELEASES_FILE)?;
+    tiers.add_releases(&releases).context(RELEASES_FILE)?;
+    Ok(tiers)
+}
+
+/// Counts, by group, the tests whose names contain one of `filters`, or all tests if there is no
+/// filter. Fails if a filter matches no test, even if the others do.
+fn count_matches(
+    tests: &[(&str, Option<usize>)],
+    filters: &[&str],
+) -> Result<BTreeMap<Option<usize>, usize>> {
+    for filter in filters {
+        ensure!(
+            tests.iter().any(|(name, _)| name.contains(filter)),
+            "the filter '{filter}' matches no test in the selected tiers"
+        );
+    }
+    let mut counts = BTreeMap::new();
+    for (name, group) in tests {
+        if filters.is_empty() || filters.iter().any(|filter| name.contains(filter)) {
+            *counts.entry(*group).or_default() += 1;
+        }
+    }
+    Ok(counts)
 }
 
 /// Returns how many cores the tests may use. The count is capped by `CARGO_BUILD_JOBS`, which
@@ -208,6 +236,25 @@ fn run_and_collect(mut command: Command, report: &mut Report) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_filter_must_match_a_test() {
+        let tests = [("disk::full", Some(0)), ("put", None), ("kick", None)];
+        let count = |filters: &[&str]| count_matches(&tests, filters);
+        assert_eq!(count(&[]).unwrap(), [(None, 2), (Some(0), 1)].into());
+        assert_eq!(count(&["put"]).unwrap(), [(None, 1)].into());
+        assert_eq!(
+            count(&["put", "bury"]).unwrap_err().to_string(),
+            "the filter 'bury' matches no test in the selected tiers"
+        );
+    }
+
+    #[test]
+    fn the_upgrade_tier_needs_only_one_release() {
+        let tiers = read_tiers(&crate::root()).expect("valid files");
+        let groups = tiers.groups.iter().filter(|group| group.tier == "upgrade");
+        assert_eq!(groups.flat_map(|group| &group.requires).count(), 1);
+    }
 
     #[test]
     fn a_group_with_an_unmet_requirement_is_skipped_with_its_reason() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
 /// The names of all tiers. A test that is in no group belongs to `main`.
@@ -63,6 +63,33 @@ impl Tiers {
         Ok(tiers)
     }
 
+    /// Adds a group for each release in `table`, the text of `tests/releases.txt`. It has the
+    /// process tests that are named `release_COMMIT_…`. Only the last release is in the tier
+    /// `upgrade`, so that CI builds no other.
+    pub(super) fn add_releases(&mut self, table: &str) -> Result<()> {
+        let is_row = |line: &&str| line.starts_with(|first: char| first.is_ascii_digit());
+        for (age, row) in table.lines().rev().filter(is_row).enumerate() {
+            let commit = row.split_whitespace().nth(1);
+            let commit = commit.with_context(|| format!("'{row}' has no commit"))?;
+            let name = format!("release-{commit}");
+            let requirement = Requirement {
+                reason: format!(
+                    "need commit {commit}; in a shallow clone, run `git fetch --unshallow`"
+                ),
+                probe: format!("git cat-file -e {commit}^{{commit}}"),
+                setup: Some(format!("sh tests/scripts/old.sh {commit}")),
+            };
+            self.requirements.insert(name.clone(), requirement);
+            self.groups.push(Group {
+                tier: if age == 0 { "upgrade" } else { "nightly" }.to_owned(),
+                requires: vec![name],
+                tests: vec![format!("trellis-tests::e2e *::release_{commit}_")],
+                packages: Vec::new(),
+            });
+        }
+        Ok(())
+    }
+
     /// Returns the packages that need not be built, because no tier that `is_selected` accepts has
     /// a test in them.
     pub(super) fn unused_packages(&self, is_selected: impl Fn(&str) -> bool) -> Vec<&str> {
@@ -88,7 +115,7 @@ impl Tiers {
                 let (binary, prefix) = split_pattern(pattern);
                 let mut is_used = unlisted.contains(&package_of(binary));
                 for (test, slot) in tests.iter().zip(&mut assigned) {
-                    if test.binary == binary && test.name.starts_with(prefix) {
+                    if test.binary == binary && has_prefix(&test.name, prefix) {
                         is_used = true;
                         if slot.replace(index).is_some() {
                             bail!("two patterns match {binary} {}", test.name);
@@ -154,6 +181,14 @@ fn split_pattern(pattern: &str) -> (&str, &str) {
     pattern.split_once(' ').unwrap_or((pattern, ""))
 }
 
+/// Matches like nextest's glob `PREFIX*`, in which a leading `*` stands for any text.
+fn has_prefix(name: &str, prefix: &str) -> bool {
+    match prefix.strip_prefix('*') {
+        Some(part) => name.contains(part),
+        None => name.starts_with(prefix),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -183,6 +218,24 @@ mod tests {
         let error = |patterns| assign(patterns).unwrap_err().to_string();
         assert_eq!(error("'a full'"), "'a full' matches no test");
         assert_eq!(error("'a', 'a put'"), "two patterns match a put");
+    }
+
+    #[test]
+    fn the_tests_of_the_last_release_are_in_upgrade_and_older_ones_in_nightly() {
+        let mut tiers = tiers("");
+        let table = "# version commit\n0.1.0  aaa  3  2\n0.2.0  bbb  4  3\n";
+        tiers.add_releases(table).expect("a valid table");
+        let names = ["a::release_aaa_runs", "a::b::release_bbb_runs", "a::put"];
+        let tests = names.map(|name| Test {
+            binary: "trellis-tests::e2e".to_owned(),
+            name: name.to_owned(),
+        });
+        let groups = tiers.assign(&tests, &[]).expect("no stale pattern");
+        let assigned: Vec<_> = groups.iter().map(|group| tiers.tier_of(*group)).collect();
+        assert_eq!(assigned, ["nightly", "upgrade", "main"]);
+        let setup = tiers.requirements["release-bbb"].setup.as_deref();
+        assert_eq!(setup, Some("sh tests/scripts/old.sh bbb"));
+        assert!(tiers.assign(&tests[1..], &[]).is_err());
     }
 
     /// Returns tiers in which the packages `a` and `b` belong to `long`. Patterns move one test of
