@@ -27,7 +27,7 @@ SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
 driver = . tests/scripts/target.sh; $(CARGO) build --profile fast --package $(1) --bin $(1) || exit;
 BENCH_BINARIES = $(call server,release) $(CARGO) build --release --package trellis-bench --bin trellis-bench || exit;
 
-.PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check server build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-php check-scripts docs reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check tolerance-check sqs-check bench-sqs
+.PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check server build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-php check-scripts docs reference screenshots kustomize package k8s-check compose-check app-check recipe-check connector-check api-check memory-check tolerance-check sqs-check bench-sqs
 
 define HELP
 Build and run
@@ -61,8 +61,8 @@ Develop
   screenshots      Regenerate docs/images (BASE_PORT=$(BASE_PORT))
 
 Longer tests (they share one optimized server; PROFILE=release tests the shipped build instead)
-  nightly          Run test-nightly, model, sim, chaos, disks, new-seeds, soak, memory-check, tolerance-check, api-check,
-                   sqs-check and seeded-bugs; about 4 hours, needs root
+  nightly          Run test-nightly, connector-check, model, sim, chaos, disks, new-seeds, soak, memory-check,
+                   tolerance-check, api-check, sqs-check and seeded-bugs; about 4 hours, needs root
   test-nightly     Test older releases, current frameworks, the benchmarks and slow variants; needs root and micromamba
   new-seeds        Run sim, model walks, disks and 10 minutes of chaos with seeds that depend on the commit and the date;
                    needs root (FIRST_SEED=n repeats a run)
@@ -72,6 +72,8 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
                    a slow node and partitions; 10 minutes, needs root and micromamba
   recipe-check     Follow the pages of docs/recipes, kill nodes under their workers, and compare the fates of jobs with
                    the records of Laravel and Symfony; 6 minutes, needs root and micromamba
+  connector-check  Check that the PHP package replaces the connectors of Laravel and Symfony, but not an application's own;
+                   part of recipe-check, needs micromamba
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
   sqs-check        Test the SQS protocol with 100,000 messages under faults, then with the AWS CLI, sqs-consumer,
                    Spring Cloud AWS and Terraform; 20 minutes, needs micromamba
@@ -152,7 +154,7 @@ test-long test-compat test-upgrade test-faults test-nightly:
 # .github/workflows/nightly.yml has a job for each.
 nightly:
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going \
-		test-nightly model sim chaos disks new-seeds soak memory-check tolerance-check api-check sqs-check seeded-bugs
+		test-nightly connector-check model sim chaos disks new-seeds soak memory-check tolerance-check api-check sqs-check seeded-bugs
 
 # The other suites always use the same seeds, so that they can be repeated. These search further.
 new-seeds:
@@ -205,7 +207,7 @@ check-scripts:
 	@$(INSTALL) scripts python
 	@. tests/scripts/cache.sh; actionlint
 	@shellcheck --external-sources --severity=warning deploy/package.sh deploy/notices.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh \
-		tests/scripts/packages.sh tests/scripts/server.sh tests/scripts/target.sh tests/scripts/clippy.sh \
+		tests/scripts/packages.sh tests/scripts/server.sh tests/scripts/target.sh tests/scripts/clippy.sh tests/scripts/filters.sh \
 		tests/folders/level-*.sh tests/logs/record.sh deploy/php/archive.sh tests/clients/php/recipes/*.sh \
 		tests/e2e/compat/examples/procedures/*.sh tests/e2e/compat/examples/procedures/stand-ins/*
 	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/clients/python/refusals tests/memory tests/openapi tests/site tests/sqs tests/tolerance; do \
@@ -237,10 +239,12 @@ app-check:
 	@$(INSTALL) frameworks
 	@$(CARGO) test --package trellis-tests --test e2e -- --nocapture --test-threads 1 compat::applications::full::
 
-recipe-check:
+connector-check:
 	@$(INSTALL) frameworks
 	@. tests/scripts/cache.sh; for script in tests/clients/php/overrides/*.php; do \
 		"$$BUILD_CACHE/frameworks/bin/php" $$script || exit 1; done
+
+recipe-check: connector-check
 	@$(CARGO) test --package trellis-tests --test e2e -- --nocapture --test-threads 1 compat::examples::recipes::
 
 api-check:

@@ -17,6 +17,7 @@ jobs:
       matrix:
         include:
           - {target: test-nightly, cache: releases}
+          - {target: connector-check, cache: frameworks}
           - {target: model, cache: simulation}
           - {target: sim, cache: simulation}
           - {target: chaos, cache: server}
