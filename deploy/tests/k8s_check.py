@@ -139,12 +139,15 @@ def main() -> None:
     if not os.environ.get("IMAGE"):
         sys.exit(__doc__)
     tests = selected_tests()
+    if not tests:
+        sys.exit("every selected test was skipped")
     runs = {test.__name__: functools.partial(run_standalone, test) for test in tests if test in STANDALONE}
     if shared := [test for test in tests if test in UNDER_LOAD]:
         runs["tests under load"] = functools.partial(run_under_load, shared)
     if failed := [name for name, action in runs.items() if not passes(name, action)]:
         sys.exit(f"failed: {', '.join(failed)}")
-    print(f"all {len(tests)} tests passed")
+    known = len(UNDER_LOAD) + len(STANDALONE)
+    print(f"{len(tests)} of {known} tests passed; {known - len(tests)} not run")
 
 
 if __name__ == "__main__":
