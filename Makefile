@@ -83,7 +83,7 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
                    JOBS=2; SEEDS=n replays one draw)
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks; MODEL=walk runs only those)
   sim              Simulate a cluster with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run; SIM=--schedule
-                   overlaps faults in every seed)
+                   overlaps faults in every seed; SIM=--shards fails one of two shards)
   soak             Kill and freeze nodes under load and count lost jobs; needs root (ROUNDS=$(ROUNDS))
   chaos            Inject faults into real clusters; 40 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
                    faults; SCENARIO=name for one scenario, SCENARIO=groups:name to run it with two groups)
@@ -160,7 +160,8 @@ nightly:
 new-seeds:
 	@seed=$(or $(FIRST_SEED),$$({ git rev-parse HEAD 2>/dev/null; date -u +%F; } | cksum | cut -d ' ' -f 1)); status=0; \
 		echo "New seeds from $$seed; repeat: make new-seeds FIRST_SEED=$$seed"; \
-		for suite in "sim SEEDS=$$seed..$$((seed + 49))" "model MODEL=walk SEED=$$seed" "disks SEED=$$seed" "chaos MINUTES=10 SEED=$$seed"; do \
+		for suite in "sim SEEDS=$$seed..$$((seed + 49))" "sim SIM=--shards SEEDS=$$seed..$$((seed + 19))" \
+			"model MODEL=walk SEED=$$seed" "disks SEED=$$seed" "chaos MINUTES=10 SEED=$$seed"; do \
 			echo "make $$suite"; $(MAKE) --no-print-directory $$suite || status=1; done; exit $$status
 
 quick:

@@ -5,7 +5,7 @@ use std::{ops::RangeInclusive, path::PathBuf, process::ExitCode, time::Duration}
 
 use clap::{Parser, Subcommand};
 use trellis_sim::{
-    cluster::{RunConfig, SeedSeries, run_seed, run_series},
+    cluster::{RunConfig, RunKind, SeedSeries, run_seed, run_series},
     model::{Rule, Violation, explore, run_mutation, scenarios, violation_kind, walk},
 };
 
@@ -60,9 +60,27 @@ struct ClusterArgs {
     /// number of events, and ignores --seconds
     #[arg(long, conflicts_with = "schedule")]
     clocks: bool,
+    /// Run two shards, of which one has an election and then an outage. Such a run ignores
+    /// --seconds
+    #[arg(long, conflicts_with_all = ["schedule", "clocks"])]
+    shards: bool,
     /// Continue after a seed has failed
     #[arg(long)]
     all: bool,
+}
+
+impl ClusterArgs {
+    fn forced_kind(&self) -> Option<RunKind> {
+        if self.schedule {
+            Some(RunKind::Schedule)
+        } else if self.clocks {
+            Some(RunKind::Clocks)
+        } else if self.shards {
+            Some(RunKind::Shards)
+        } else {
+            None
+        }
+    }
 }
 
 #[derive(Subcommand)]
@@ -145,12 +163,12 @@ fn main() -> ExitCode {
 /// Parses a single seed, or `first..last` with both ends included.
 fn parse_range(text: &str) -> Result<RangeInclusive<u64>, String> {
     let parse_number = |text: &str| text.parse::<u64>().map_err(|error| error.to_string());
-    match text.split_once("..") {
-        Some((first, last)) => {
-            Ok(parse_number(first)?..=parse_number(last.trim_start_matches('='))?)
-        }
-        None => Ok(parse_number(text)?..=parse_number(text)?),
+    let (first, last) = text.split_once("..").unwrap_or((text, text));
+    let range = parse_number(first)?..=parse_number(last.trim_start_matches('='))?;
+    if range.is_empty() {
+        return Err("the range contains no seed".to_owned());
     }
+    Ok(range)
 }
 
 fn simulate_cluster(args: ClusterArgs) -> ExitCode {
@@ -168,13 +186,12 @@ fn simulate_cluster(args: ClusterArgs) -> ExitCode {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let series = SeedSeries {
             seeds,
+            forced: args.forced_kind(),
             jobs: args.jobs.unwrap_or(cores),
             seconds: args.seconds,
             history_dir: args.histories,
             commit,
             keep_going: args.all,
-            forces_schedule: args.schedule,
-            forces_clocks: args.clocks,
             results: args.results,
         };
         return if run_series(&series) {
@@ -220,13 +237,8 @@ fn rerun_deterministically(seed: u64) -> ExitCode {
 
 fn simulate_seed(args: &ClusterArgs, seed: u64, commit: String) -> ExitCode {
     let seconds = args.seconds;
-    let options = if args.schedule {
-        " SIM=--schedule"
-    } else if args.clocks {
-        " SIM=--clocks"
-    } else {
-        ""
-    };
+    let forced = args.forced_kind();
+    let options = forced.map_or(String::new(), |kind| format!(" SIM={}", kind.flag()));
     println!(
         "seed {seed} of commit {commit}; replay: make sim SEED={seed} SECONDS={seconds}{options}"
     );
@@ -235,8 +247,7 @@ fn simulate_seed(args: &ClusterArgs, seed: u64, commit: String) -> ExitCode {
         seed,
         seconds,
         commit,
-        forces_schedule: args.schedule,
-        forces_clocks: args.clocks,
+        forced,
     };
     let outcome = match run_seed(&config, &history) {
         Ok(outcome) => outcome,

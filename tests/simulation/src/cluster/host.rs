@@ -371,8 +371,10 @@ fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
         price_per_million: None,
         sqs: Default::default(),
     };
+    let groups = node.groups().clone();
     let node = Arc::new(OnceLock::from(node.clone()));
     let service = QueueService::new(node.clone(), settings.push.clone(), None, settings.capacity);
+    groups.set_peer_api(Arc::new(service.clone()));
     tokio::spawn(trellis_service::review_failed_jobs(service.local().clone()));
     tokio::spawn(trellis_sqs::run_move_tasks(service.local().clone()));
     tokio::spawn(serve_api_streams(

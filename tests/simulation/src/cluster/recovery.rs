@@ -1,5 +1,7 @@
 //! The conditions under which a cluster has recovered from its faults.
 
+use std::collections::BTreeMap;
+
 use super::world::World;
 
 /// How long the cluster may take to recover after the faults end. This includes replacing a member
@@ -42,14 +44,18 @@ pub(super) fn all_are_voters(world: &World, extra_host: Option<usize>) -> bool {
             .all(|name| voters.contains(&name))
 }
 
-/// Returns whether all initial members report the same applied index and digest.
+/// Returns whether the initial members of each shard report the same applied index and digest.
 pub(super) fn all_converged(world: &mut World) -> bool {
-    let states: Vec<_> = (0..world.clients.nodes.len())
-        .filter_map(|index| world.hosts[index].status())
-        .map(|status| (status.applied, status.digest.map(|digest| digest.value)))
-        .collect();
-    states.len() == world.clients.nodes.len()
-        && states
-            .iter()
-            .all(|state| state.1.is_some() && *state == states[0])
+    let mut states = BTreeMap::new();
+    world.hosts[..world.clients.nodes.len()].iter().all(|host| {
+        let Some(status) = host.status() else {
+            return false;
+        };
+        let state = (status.applied, status.digest.map(|digest| digest.value));
+        state.1.is_some()
+            && *states
+                .entry(&host.initial_members)
+                .or_insert_with(|| state.clone())
+                == state
+    })
 }

@@ -41,7 +41,8 @@ use super::{
     proxy,
     recovery::{RECOVERY_TIMEOUT_MS, all_are_voters, all_converged, all_ready},
     schedule::{self, Injected},
-    variant::Variant,
+    shards,
+    variant::{RunKind, Variant},
     world::World,
 };
 
@@ -82,19 +83,25 @@ pub struct RunConfig {
     pub seconds: u64,
     /// The commit under test, which is recorded in the history.
     pub commit: String,
-    /// Whether to run a schedule of overlapping faults, even if the seed selects other faults.
-    pub forces_schedule: bool,
-    /// Whether to inject clock faults, even if the seed selects other faults.
-    pub forces_clocks: bool,
+    /// The kind of run, if it is not the one that the seed selects.
+    pub forced: Option<RunKind>,
 }
 
 impl RunConfig {
+    fn variant(&self) -> Variant {
+        Variant::forced(self.seed, self.forced)
+    }
+
     fn has_schedule(&self) -> bool {
-        self.forces_schedule || (Variant::of(self.seed).has_schedule && !self.forces_clocks)
+        self.variant().has_schedule
     }
 
     fn has_clock_faults(&self) -> bool {
-        self.forces_clocks || (Variant::of(self.seed).has_clock_faults && !self.forces_schedule)
+        self.variant().has_clock_faults
+    }
+
+    fn is_sharded(&self) -> bool {
+        self.forced == Some(RunKind::Shards)
     }
 }
 
@@ -163,7 +170,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     logging::init();
     trellis_consensus::run_blocking_inline();
     let seed = config.seed;
-    let variant = Variant::of(seed);
+    let variant = config.variant();
     let (node_count, earlier_level) = (variant.nodes, variant.earlier_level);
     let mut profile = workload_profile(variant.profile)?;
     let (mut node_lease, mut scenarios) = (NODE_LEASE, 6);
@@ -172,6 +179,10 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         // node lease, because the checker's time limits for a schedule assume it.
         (profile.clients, profile.think_time_ms, scenarios) = (6, 400, 2);
         node_lease = NodeSettings::default().node_lease;
+    }
+    if config.is_sharded() {
+        // Six nodes and a long run take enough CPU time without the full managed load.
+        scenarios = 2;
     }
     let mut header = Header {
         version: VERSION,
@@ -211,14 +222,20 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     if config.has_clock_faults() {
         clocks::adapt_header(&mut header);
     }
+    if config.is_sharded() {
+        shards::adapt_header(&mut header, &profile);
+    }
     let load = Load::new(&header, node_count, earlier_level.unwrap_or(FEATURE_LEVEL));
     let out = File::create(history_path).map_err(describe_error)?;
     let net = Net::new(seed);
-    // Below feature level 4, the proxy is only a load balancer.
-    let uses_proxy =
-        earlier_level.is_none_or(|level| Feature::ResumableSessions.is_enabled_at(level));
+    // Below feature level 4, the proxy is only a load balancer. It also serves only one shard.
+    let uses_proxy = !config.is_sharded()
+        && earlier_level.is_none_or(|level| Feature::ResumableSessions.is_enabled_at(level));
     let clients = client_context(node_count, uses_proxy, &net, profile, Box::new(out), header);
     let mut world = World::new(seed, net, clients.clone(), node_lease)?;
+    if config.is_sharded() {
+        shards::divide_hosts(&mut world);
+    }
     if variant.has_tiny_body_pool {
         for host in &mut world.hosts {
             host.body_pool_bytes = 32 * 1024;
@@ -239,7 +256,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let verdict = if complete {
         let records = history::read_file(history_path).map_err(describe_error)?;
         let mut verdict = check(records).map_err(|error| error.to_string())?;
-        if !config.has_schedule() && !config.has_clock_faults() {
+        if !config.has_schedule() && !config.has_clock_faults() && !config.is_sharded() {
             let lasting = LastingFault::for_seed(seed);
             let unjudged = lasting.and_then(|fault| fault.missing_judgment(&verdict.coverage));
             verdict.unmet_requirements.extend(unjudged);
@@ -292,8 +309,11 @@ fn run_phases(
     if !world.run_until(BOOTSTRAP_TIMEOUT_MS, all_ready) {
         return abort_run(world, "no cluster has formed");
     }
+    if config.is_sharded() && !shards::join_clusters(world) {
+        return abort_run(world, "the two shards have not joined");
+    }
 
-    let variant = Variant::of(config.seed);
+    let variant = config.variant();
     if variant.has_deposed_leader {
         deposed_leader::run(world);
     }
@@ -324,6 +344,8 @@ fn run_phases(
         schedule::run(world, config.seed, end, &|world| {
             run_background_events(world, load, upgrade_at)
         })
+    } else if config.is_sharded() {
+        shards::run(world, config.seed)
     } else {
         run_nemesis(config, world, load)
     };
@@ -332,8 +354,8 @@ fn run_phases(
     let extra_host = injected.extra_host;
     duplication::set_duplication_rate(config.seed, 0);
     if !world.run_until(RECOVERY_TIMEOUT_MS, |world| {
-        (0..world.clients.nodes.len()).all(|index| world.hosts[index].is_ready())
-            && all_are_voters(world, extra_host)
+        // A sharded run changes no members.
+        all_ready(world) && (config.is_sharded() || all_are_voters(world, extra_host))
     }) {
         return abort_run(world, "not all nodes have recovered");
     }
@@ -377,7 +399,7 @@ fn run_phases(
 /// Injects the long-lasting fault that the seed selects, if any, and then random faults. Repairs
 /// all faults before it returns.
 fn run_nemesis(config: &RunConfig, world: &mut World, load: &Load) -> Injected {
-    let (variant, clients) = (Variant::of(config.seed), world.clients.clone());
+    let (variant, clients) = (config.variant(), world.clients.clone());
     let lasting = LastingFault::for_seed(config.seed).and_then(|fault| fault.run(world));
     let mut injector = Nemesis::new(config.seed, variant.has_single_faults, world.now);
     injector

@@ -16,7 +16,7 @@ use std::{
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use trellis_checker::Coverage;
 
-use super::{Outcome, logging::ELECTION_STATES};
+use super::{Outcome, RunKind, logging::ELECTION_STATES};
 
 /// The CPU time after which a seed is considered to be in an endless loop. Elapsed time would also
 /// count waiting on a busy machine.
@@ -49,11 +49,8 @@ pub struct SeedSeries {
     pub results: Option<PathBuf>,
     /// Whether to start further seeds after one has not passed.
     pub keep_going: bool,
-    /// Whether every run uses a schedule of overlapping faults, even if its seed selects other
-    /// faults.
-    pub forces_schedule: bool,
-    /// Whether every run injects clock faults, even if its seed selects other faults.
-    pub forces_clocks: bool,
+    /// The kind of every run, if the seeds do not select it.
+    pub forced: Option<RunKind>,
 }
 
 /// The combined results of the seeds that have finished.
@@ -103,8 +100,8 @@ pub fn run_series(series: &SeedSeries) -> bool {
     };
     print_totals(&totals, start.elapsed());
     let all_passed = totals.failed.is_empty() && totals.inconclusive.is_empty();
-    if series.forces_clocks {
-        // These runs send no webhooks, and have too little load to reach every election state.
+    if matches!(series.forced, Some(RunKind::Clocks | RunKind::Shards)) {
+        // These runs have too few kinds of load and faults to reach every election state.
         return all_passed;
     }
     let lacks_batches = totals.passed >= SEEDS_TO_EXPECT_A_BATCH && totals.batched_webhooks == 0;
@@ -218,8 +215,7 @@ fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), Str
         .args(["cluster", "--seed", &seed.to_string()])
         .args(["--seconds", &series.seconds.to_string()])
         .args(["--commit", &series.commit])
-        .args(series.forces_schedule.then_some("--schedule"))
-        .args(series.forces_clocks.then_some("--clocks"))
+        .args(series.forced.map(RunKind::flag))
         .arg("--histories")
         .arg(&series.history_dir)
         .arg("--outcome")

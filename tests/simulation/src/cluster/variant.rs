@@ -3,6 +3,30 @@
 
 use trellis_queue::FEATURE_LEVEL;
 
+use super::shards;
+
+/// A kind of run that the command line can select for every seed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunKind {
+    /// A schedule of overlapping faults.
+    Schedule,
+    /// Clock faults.
+    Clocks,
+    /// Two shards, of which one fails. No seed selects this by itself.
+    Shards,
+}
+
+impl RunKind {
+    /// Returns the command-line flag that selects this kind.
+    pub fn flag(self) -> &'static str {
+        match self {
+            Self::Schedule => "--schedule",
+            Self::Clocks => "--clocks",
+            Self::Shards => "--shards",
+        }
+    }
+}
+
 /// The options of one run. They depend on the remainders of the seed by different divisors, so that
 /// a range of seeds covers most combinations.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +61,30 @@ pub(super) struct Variant {
 }
 
 impl Variant {
+    /// Like [`Self::of`], but with the faults of `forced` instead of those that the seed selects.
+    pub(super) fn forced(seed: u64, forced: Option<RunKind>) -> Self {
+        let variant = Self::of(seed);
+        let Some(kind) = forced else {
+            return variant;
+        };
+        let variant = Self {
+            has_schedule: kind == RunKind::Schedule,
+            has_clock_faults: kind == RunKind::Clocks,
+            ..variant
+        };
+        match kind {
+            RunKind::Schedule | RunKind::Clocks => variant,
+            RunKind::Shards => Self {
+                nodes: shards::NODES,
+                earlier_level: None,
+                has_deposed_leader: false,
+                has_damaged_leader: false,
+                has_tiny_body_pool: false,
+                ..variant
+            },
+        }
+    }
+
     pub(super) fn of(seed: u64) -> Self {
         let has_single_faults = seed % 6 == 1;
         let has_deposed_leader = seed % 12 == 3;

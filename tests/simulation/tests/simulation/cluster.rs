@@ -22,6 +22,10 @@ const LARGE_PACKETS_LOST: u32 = 62;
 const PAUSES: u32 = 63;
 const ALL_DISKS_SLOW: u32 = 64;
 
+/// The numbers of a frozen process, and of a shard without a majority.
+const FREEZE: u32 = 6;
+const SHARD_WITHOUT_MAJORITY: u32 = 55;
+
 /// The number of damaged state files.
 const DAMAGED_STATE: u32 = 34;
 
@@ -38,11 +42,16 @@ struct Run {
 
 impl Run {
     fn new(seed: u64, seconds: u64) -> Self {
+        Self::with_flags(seed, seconds, &[])
+    }
+
+    fn with_flags(seed: u64, seconds: u64, flags: &[&str]) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let output = Command::new(env!("CARGO_BIN_EXE_trellis-sim"))
             .args(["cluster", "--commit", "test", "--histories", "."])
             .args(["--outcome", "outcome.json"])
             .args([format!("--seed={seed}"), format!("--seconds={seconds}")])
+            .args(flags)
             .current_dir(&directory)
             .output()
             .expect("the simulation starts");
@@ -307,4 +316,30 @@ fn corrupt_body(mut history: Vec<Record>) -> Vec<Record> {
     });
     delivered.expect("a delivery").crc ^= 1;
     history
+}
+
+fn assert_outage_stays_in_its_shard(seed: u64, fault: u32) {
+    let run = Run::with_flags(seed, 25, &["--shards"]);
+    assert_eq!(run.exit_code, Some(0), "{}", run.output);
+    run.assert_had(fault);
+}
+
+#[test]
+fn shards_seed_10_freezes_shard_0() {
+    assert_outage_stays_in_its_shard(10, FREEZE);
+}
+
+#[test]
+fn shards_seed_7_takes_the_majority_of_shard_1() {
+    assert_outage_stays_in_its_shard(7, SHARD_WITHOUT_MAJORITY);
+}
+
+#[test]
+fn an_empty_range_of_seeds_is_refused() {
+    let output = Command::new(env!("CARGO_BIN_EXE_trellis-sim"))
+        .args(["cluster", "--seeds", "50..1"])
+        .output()
+        .expect("the simulation starts");
+    assert!(!output.status.success());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("contains no seed"));
 }
