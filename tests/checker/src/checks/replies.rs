@@ -75,6 +75,11 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
                     );
                     report(Invariant::I20, index, description, vec![*put, index]);
                 }
+                if let Some(refusal) = run.ops[*put].reply().filter(|reply| reply.is_refusal()) {
+                    let description =
+                        format!("the put of [{key}] got {refusal}, but was stored as job {job}");
+                    report(Invariant::I17, index, description, vec![*put, index]);
+                }
                 let (first_id, first) = *ids.entry(key).or_insert((*job, index));
                 if first_id != *job {
                     let description =

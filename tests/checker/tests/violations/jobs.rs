@@ -66,11 +66,10 @@ fn a_put_with_unknown_outcome_may_or_may_not_take_effect() {
 
 #[test]
 fn a_refused_put_that_takes_effect_is_detected() {
-    let mut fixture = Fixture::new();
-    fixture
+    Fixture::new()
         .op(1, 10, 20, put("a", 1, 0, 10), Reply::Draining)
-        .op(2, 500, 510, reserve(0), reserved(7, "a"));
-    assert!(!fixture.verdict().findings.is_empty());
+        .op(2, 500, 510, reserve(0), reserved(7, "a"))
+        .assert_violates(I17);
 }
 
 #[test]
