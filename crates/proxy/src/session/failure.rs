@@ -10,7 +10,7 @@ pub(crate) enum Failure {
     ClosedRepeatedly,
     #[error("{}", describe(*.0))]
     Refused(ResumeRefusal),
-    #[error("the node has failed while the client had reserved a job of another shard")]
+    #[error("the client had reserved a job of another shard when that shard or the node failed")]
     JobOfOtherGroup,
     #[error("a node has refused to use or watch one of the client's tubes")]
     TubeRefused,
@@ -63,7 +63,7 @@ fn describe(refusal: ResumeRefusal) -> &'static str {
         ResumeRefusal::MissingReply => "the reply to a pipelined command was lost with the node",
         ResumeRefusal::OutOfMemory => "the cluster has reached its limit of resumable sessions",
         ResumeRefusal::OtherGroup => {
-            "the node has failed while another shard may have been executing a command"
+            "another shard may have been executing a command when that shard or the node failed"
         }
     }
 }
