@@ -40,6 +40,7 @@ mod lasting;
 mod logging;
 mod nemesis;
 mod net;
+mod outcome;
 mod peer_network;
 mod proxy;
 mod recovery;
@@ -53,6 +54,7 @@ mod webhooks;
 mod world;
 
 pub use nemesis::scripted;
-pub use run::{Outcome, RunConfig, run_seed};
+pub use outcome::Outcome;
+pub use run::{RunConfig, run_seed};
 pub use seeds::{SeedSeries, run_series};
 pub use variant::RunKind;
