@@ -513,17 +513,25 @@ fn restored_shards_are_reunited_in_any_order_and_no_other_copy_joins() {
 
     // An empty cluster at the shard's address joins only on request, and does not reuse job IDs.
     let last_job = client(&first, 0, "far").put("lost", 0).expect("a put");
+    let log_length = first.log(0).len();
     third.kill(0);
     wait_for_unreachable(&first, 1);
+    // From then on, the first shard refuses commands for the other, until it has been replaced.
+    wait_until("a refusal", || {
+        let log = first.log(0);
+        let is_down = log[log_length..].contains("the shard is down");
+        is_down.then_some(()).ok_or(log)
+    });
+    let place = ["tubes", "place", "other", "--group", "1"];
+    let (_, output) = trellis(&first, &place);
+    assert!(
+        output.contains("shard 1 does not respond") && !output.contains("peer address"),
+        "{output}"
+    );
     fs::remove_dir_all(third.data_dir(0)).expect("the directory is removed");
     third.start_all();
     third.wait_until_ready();
-    expect(
-        &first,
-        &["tubes", "place", "other", "--group", "1"],
-        1,
-        "another cluster",
-    );
+    expect(&first, &place, 1, "another cluster");
     replace(&first, "1", &third, 1, "not a copy");
     expect(
         &first,

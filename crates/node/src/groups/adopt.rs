@@ -33,7 +33,9 @@ pub(super) async fn adopt(
     number: GroupId,
     table: Option<&RoutingTable>,
 ) -> Result<pb::AdoptReply, AdminError> {
-    send_adopt(context, address, adopt_request(number, table)).await
+    // An operator has typed this address, and may have given the client or admin port.
+    let advice = "; expected a peer address (port 11301 by default)";
+    call_adopt(context, address, adopt_request(number, table), advice).await
 }
 
 pub(super) fn adopt_request(number: GroupId, table: Option<&RoutingTable>) -> pb::AdoptRequest {
@@ -46,10 +48,21 @@ pub(super) fn adopt_request(number: GroupId, table: Option<&RoutingTable>) -> pb
     }
 }
 
+/// Sends `request` to an address at which a node has responded before.
 pub(super) async fn send_adopt(
     context: &ClusterContext,
     address: &str,
     request: pb::AdoptRequest,
+) -> Result<pb::AdoptReply, AdminError> {
+    call_adopt(context, address, request, "").await
+}
+
+/// `advice` ends the error if the call fails.
+async fn call_adopt(
+    context: &ClusterContext,
+    address: &str,
+    request: pb::AdoptRequest,
+    advice: &str,
 ) -> Result<pb::AdoptReply, AdminError> {
     let response = async { link_client(context, address)?.adopt(request).await };
     let reply = match timeout(ADOPT_TIMEOUT, response).await {
@@ -62,7 +75,7 @@ pub(super) async fn send_adopt(
         }
         Ok(Err(status)) => {
             return Err(AdminError::retryable(format!(
-                "no node of a shard responds at {address}: {}; expected a peer address (port 11301 by default)",
+                "no node of a shard responds at {address}: {}{advice}",
                 status.message()
             )));
         }
