@@ -98,8 +98,7 @@ impl Groups {
 
     /// Whether `group` has been unreachable for so long that requests for it are refused at once.
     pub(super) fn is_down(&self, group: GroupId) -> bool {
-        let outages = &self.data_plane.0.sharding.outages;
-        outages.down_groups().contains(&group)
+        self.data_plane.0.sharding.outages.is_down(group)
     }
 
     /// Adds the new cluster at the peer address `address` as another group.

@@ -1,8 +1,8 @@
 //! Remembers for how long this node has been unable to reach each other group.
 //!
 //! A group is *down* once all checks have failed for the commit timeout. By then, a command that
-//! had waited for it would have been refused too. An election is shorter, so it never makes a group
-//! count as down.
+//! had waited for it would have been refused too. With the default timeouts, an election is
+//! shorter, so it does not make a group count as down.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -80,6 +80,11 @@ impl Outages {
         self.0.lock().retain(|group, _| keep(*group));
     }
 
+    pub(super) fn is_down(&self, group: GroupId) -> bool {
+        let outages = self.0.lock();
+        outages.get(&group).is_some_and(|outage| outage.is_down)
+    }
+
     pub(super) fn down_groups(&self) -> BTreeSet<GroupId> {
         let outages = self.0.lock();
         let down = outages.iter().filter(|(_, outage)| outage.is_down);
@@ -136,7 +141,7 @@ mod tests {
             if outages.on_failed_check(GROUP, failure, self.at(from), self.at(to), limit) {
                 self.warnings += 1;
             }
-            outages.down_groups().contains(&GROUP)
+            outages.is_down(GROUP)
         }
     }
 
