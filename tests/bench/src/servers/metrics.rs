@@ -12,27 +12,34 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the index of the leader in `nodes`. It waits if an election is in progress.
 pub(crate) fn find_leader(nodes: &[String]) -> anyhow::Result<usize> {
-    let start = Instant::now();
-    loop {
+    poll("the cluster has no leader", || {
         for (index, node) in nodes.iter().enumerate() {
             if read_metric(node, "trellis_raft_is_leader")? == Some(1.0) {
-                return Ok(index);
+                return Ok(Some(index));
             }
         }
-        ensure!(start.elapsed() < TIMEOUT, "the cluster has no leader");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        Ok(None)
+    })
 }
 
 /// Like [`read_metric`], for a figure of the replicated state. It waits while the node omits the
 /// figure, as a busy node may.
 pub(crate) fn wait_for_metric(node: &str, name: &str) -> anyhow::Result<f64> {
+    let timeout_message = format!("{node} does not report {name}");
+    poll(&timeout_message, || read_metric(node, name))
+}
+
+/// Repeats `probe` until it returns a value or an error.
+fn poll<T>(
+    timeout_message: &str,
+    probe: impl Fn() -> anyhow::Result<Option<T>>,
+) -> anyhow::Result<T> {
     let start = Instant::now();
     loop {
-        if let Some(value) = read_metric(node, name)? {
+        if let Some(value) = probe()? {
             return Ok(value);
         }
-        ensure!(start.elapsed() < TIMEOUT, "{node} does not report {name}");
+        ensure!(start.elapsed() < TIMEOUT, "{timeout_message}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
