@@ -195,7 +195,12 @@ fn a_survivor_recovers_the_cluster() {
 
 /// Makes the stopped node of `machine` the first node of a new cluster, and starts it.
 pub(super) fn recover(machine: &Machine) {
-    let commands = Procedure::read("recover-commands");
+    recover_with(machine, "");
+}
+
+/// Like [`recover`], and adds `flags` to both commands.
+pub(super) fn recover_with(machine: &Machine, flags: &str) {
+    let commands = Procedure::read("recover-commands").with("recover", &format!("recover {flags}"));
     let report = machine.run(commands.without_last_step());
     let (_, rest) = report.rsplit_once("--give-up ").expect("the next command");
     let cluster: String = rest.chars().take_while(char::is_ascii_hexdigit).collect();

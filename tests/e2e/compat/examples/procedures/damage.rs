@@ -6,7 +6,7 @@ use rand::{RngExt as _, SeedableRng as _, distr::Alphanumeric, rngs::StdRng};
 use trellis_types::JobId;
 
 use super::{
-    backups::recover,
+    backups::{recover, recover_with},
     jobs::{Jobs, State},
     machine::{Machine, cluster},
     procedure::Procedure,
@@ -194,15 +194,65 @@ fn lost_entries_are_merged_with_newer_jobs() {
             machine.stop();
         }
         recover(&intact);
-        for machine in [&second, &third] {
-            machine.repeat(&Procedure::read("recover-from-a-survivor").command("trellis rebuild"));
-            machine.start();
-        }
-        second.wait_for_voters(3);
+        rebuild_after_recovery([&second, &third]);
         second.run_refused(&steps.command("backup save"), "exists");
         second.run(&steps.command("trellis import"));
         second.run(&steps.command("trellis import"));
         second.run(&steps.command("outgoing resume"));
         jobs.take_once(&third);
     });
+}
+
+/// The copy lacks the node's vote, so the node can win that term again. Different entries then have
+/// equal log IDs, and only the digests show the loss.
+#[test]
+fn lost_entries_of_a_repeated_term_are_recovered() {
+    let test = "damage::lost_entries_of_a_repeated_term_are_recovered";
+    with_machines(test, || {
+        let [intact, second, third] = cluster([1, 2, 3]);
+        let mut jobs = Jobs::default();
+        for machine in [&third, &intact, &second] {
+            machine.stop();
+        }
+        second.run("cp -a /var/lib/trellis/node earlier");
+        let first_term = elect(&second, &intact);
+        jobs.put_many(&intact, "mail", 2);
+        second.lose_disk();
+        intact.stop();
+        second.run("cp -a earlier /var/lib/trellis/node");
+        assert_eq!(elect(&second, &third), first_term);
+        jobs.put_many(&second, "mail", 5);
+        intact.start();
+        intact.repeat("grep 'differs from' /var/lib/trellis/node/quarantine");
+
+        let steps = Procedure::read("lost-committed-entries").with("HOST", &second.host());
+        second.run(&steps.command("backup save"));
+        for machine in [&intact, &second, &third] {
+            machine.stop();
+        }
+        recover_with(&intact, "--force");
+        rebuild_after_recovery([&second, &third]);
+        second.run(&steps.command("trellis import"));
+        jobs.take_at_least_once(&third);
+    });
+}
+
+/// Starts both nodes so that `leader` wins the next election, and returns the term.
+fn elect(leader: &Machine, follower: &Machine) -> serde_json::Value {
+    leader.start();
+    let never = "TRELLIS_ELECTION_MIN_MS=50000 TRELLIS_ELECTION_MAX_MS=60000";
+    follower.run(&format!(
+        "{never} TRELLIS_NODE_LEASE_MS=200000 systemctl start trellis"
+    ));
+    follower.wait_until_ready();
+    leader.status("term")
+}
+
+fn rebuild_after_recovery(machines: [&Machine; 2]) {
+    let rebuild = Procedure::read("recover-from-a-survivor").command("trellis rebuild");
+    for machine in machines {
+        machine.repeat(&rebuild);
+        machine.start();
+    }
+    machines[0].wait_for_voters(3);
 }
