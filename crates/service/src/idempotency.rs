@@ -68,29 +68,29 @@ fn unquote(header: &[u8]) -> Option<Vec<u8>> {
 ///
 /// Existing clients may send an invalid key, or reuse a key for different requests, so nothing is
 /// refused. A request counts as a retry only if its key, resource and body are all the same.
-pub(crate) fn lenient_request_id(
+pub(crate) async fn lenient_request_id(
     cx: &Context<'_>,
     kind: &str,
     resource: &str,
-) -> Option<managed::IdempotencyKey> {
+) -> Result<Option<managed::IdempotencyKey>, Problem> {
     let raw = cx.raw;
-    let key = raw
-        .headers
-        .get(IDEMPOTENCY_KEY)
-        .filter(|key| !key.is_empty())?;
+    let header = raw.headers.get(IDEMPOTENCY_KEY);
+    let Some(key) = header.filter(|key| !key.is_empty()) else {
+        return Ok(None);
+    };
     let identity = [key.as_bytes(), resource.as_bytes(), &raw.body].join(&0);
     // The key is scoped to its caller only from feature level 4, because an older node would not
     // recognize the retry.
-    let caller = if cx.local.has(Feature::ScopedActionKeys) {
+    let caller = if cx.local.cluster_has(Feature::ScopedActionKeys).await? {
         cx.caller.identity()
     } else {
         None
     };
-    Some(managed::IdempotencyKey {
+    Ok(Some(managed::IdempotencyKey {
         hash: hash(kind, &identity),
         scoped_hash: caller.map(|caller| hash(kind, &[caller.as_bytes(), &identity].join(&0))),
         fingerprint: 0,
-    })
+    }))
 }
 
 #[cfg(test)]

@@ -270,11 +270,12 @@ impl LocalQueues {
 
     /// Pauses a queue or plain tube; 0 seconds resumes it.
     pub async fn pause(&self, queue: &TubeName, delay: Seconds) -> Result<(), Problem> {
+        let lasting = delay.0 > 0 && self.cluster_has(Feature::LastingPauses).await?;
         if self
             .execute(PauseTube {
                 tube: queue.clone(),
                 delay,
-                lasting: delay.0 > 0 && self.has(Feature::LastingPauses),
+                lasting,
             })
             .await?
         {
@@ -497,6 +498,16 @@ impl LocalQueues {
             view.machine.has(Feature::FailedJobs) && view.machine.history(queue).is_some()
         };
         self.read_local(keeps).unwrap_or(false)
+    }
+
+    /// Whether the cluster has `feature`. Use this instead of [`Self::has`] before a request's first
+    /// linearizable read. A node that is joining accepts requests while its state is still empty,
+    /// and so at the lowest level.
+    pub async fn cluster_has(&self, feature: Feature) -> Result<bool, Problem> {
+        if !self.has(feature) {
+            self.catch_up().await?;
+        }
+        Ok(self.has(feature))
     }
 
     /// Returns an error that names `subject` if the cluster lacks `feature`. It does not raise the

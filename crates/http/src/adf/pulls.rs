@@ -219,7 +219,8 @@ impl AdfState {
             // Always provisional, because the record must be stored before the response.
             provisional_after: self
                 .local
-                .has(Feature::ProvisionalLeases)
+                .cluster_has(Feature::ProvisionalLeases)
+                .await?
                 .then_some(Timestamp(0)),
             ..PullCommand::new(queue.clone(), caller.as_worker(Protocol::Http))
         };

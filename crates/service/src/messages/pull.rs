@@ -117,7 +117,7 @@ pub async fn pull_leases(
     let _waiting = (pull.wait != Some(Seconds(0)))
         .then(|| local.reserve_wait(caller))
         .transpose()?;
-    if local.has(Feature::ProvisionalLeases) {
+    if local.cluster_has(Feature::ProvisionalLeases).await? {
         // A later commit is no sign that this node will still see the result.
         pull.provisional_after = Some(local.node()?.data_plane().delivery_lease_end());
     }

@@ -45,7 +45,7 @@ pub(crate) async fn put(
             .await
             .map_err(command_problem)?;
     }
-    let candidate = new_secret(cx, "consumer", &queue)?;
+    let candidate = new_secret(cx, "consumer", &queue).await?;
     let mut generated = None;
     let response = change_consumer(cx.local, &queue, |annotations, policy| {
         generated = set_consumer(annotations, policy, &body, &valid, &candidate);
@@ -138,7 +138,7 @@ pub(crate) async fn rotate_secret(
     let overlap = rotation.overlap_s.unwrap_or(OVERLAP_DEFAULT_S);
     let overlap = check_range("overlap_s", overlap, 0..=OVERLAP_MAX_S)?;
     let now = u64::try_from(cx.local.push()?.unix_time()).unwrap_or_default();
-    let candidate = new_secret(cx, "rotate", &queue)?;
+    let candidate = new_secret(cx, "rotate", &queue).await?;
     let mut secret = candidate.clone();
     let changed = change_consumer(cx.local, &queue, |annotations, _| {
         // This closure runs again after a conflict, and the secret that its earlier run found may
@@ -256,7 +256,7 @@ pub(crate) async fn put_schedule_queue(
     url: &str,
     previous: Option<&Schedule>,
 ) -> Result<ScheduleQueue, Problem> {
-    let candidate = new_secret(cx, "schedule", queue)?;
+    let candidate = new_secret(cx, "schedule", queue).await?;
     let is_in_use = previous.is_some_and(|found| found.queue == queue.as_str());
     let mut result = ScheduleQueue::default();
     let changed = update(cx.local, queue, |managed| {
@@ -319,8 +319,8 @@ pub(crate) async fn mark_schedule_queue(
     }
 }
 
-fn new_secret(cx: &Context<'_>, kind: &str, queue: &TubeName) -> Result<Secret, Problem> {
-    let request = lenient_request_id(cx, kind, queue.as_str());
+async fn new_secret(cx: &Context<'_>, kind: &str, queue: &TubeName) -> Result<Secret, Problem> {
+    let request = lenient_request_id(cx, kind, queue.as_str()).await?;
     Ok(Secret::random().generated_by(
         request.map(|key| key.scoped_hash.unwrap_or(key.hash)),
         cx.local.push()?.unix_time(),

@@ -305,7 +305,7 @@ pub(crate) async fn run(
         path: ScheduleName(name),
         ..
     } = request;
-    let id = lenient_request_id(cx, "run", &name);
+    let id = lenient_request_id(cx, "run", &name).await?;
     let mut attempts = 1;
     let sent = loop {
         let (mut schedule, mut version) = find(cx.local, &name).await?;

@@ -38,26 +38,24 @@ impl Group {
         cluster.jobs_max = jobs_max;
         cluster.start(NODE);
         cluster.wait_ready(&[NODE]);
-        let node = cluster.node(NODE);
-        let loopback: Network = "127.0.0.0/8".parse().expect("a network");
-        let settings = PushSettings {
-            url_policy: UrlPolicy::new([loopback].into_iter().collect()),
-            default_zone: "UTC".to_owned(),
-            webhooks_max: 2_000,
-            webhook_bytes: 128 << 20,
-            schedule_updates_max: 256,
-        };
-        let push = cluster.block_on(NODE, async {
-            Push::start(node.clone(), settings, PushMetrics::default())
-        });
-        let service = QueueService::new(
-            Arc::new(OnceLock::from(node.clone())),
-            Arc::new(OnceLock::from(push)),
-            None,
-            Default::default(),
-        );
-        node.groups().set_peer_api(Arc::new(service.clone()));
+        let service = start_service(&cluster, NODE);
         Self { service, cluster }
+    }
+
+    /// Starts an empty node that waits for [`Self::add_member`], and returns its service.
+    pub(crate) fn start_empty_node(&mut self, name: &str) -> QueueService {
+        self.cluster.add_waiting_host(name, "absent");
+        self.cluster.start(name);
+        start_service(&self.cluster, name)
+    }
+
+    pub(crate) async fn add_member(&self, name: &str) {
+        let members = self.cluster.node(NODE).cluster().clone();
+        let address = self.cluster.address(name);
+        while let Err(error) = members.add_member(&address).await {
+            assert!(error.retryable, "{error}");
+            tokio::task::yield_now().await;
+        }
     }
 
     pub(crate) fn storage(&self) -> &trellis_harness::nodes::DataDir {
@@ -159,6 +157,29 @@ impl Group {
         self.run(authenticator.authenticate(Endpoints::LOOPBACK, &headers))
             .expect("a caller")
     }
+}
+
+fn start_service(cluster: &Cluster, name: &str) -> QueueService {
+    let node = cluster.node(name);
+    let loopback: Network = "127.0.0.0/8".parse().expect("a network");
+    let settings = PushSettings {
+        url_policy: UrlPolicy::new([loopback].into_iter().collect()),
+        default_zone: "UTC".to_owned(),
+        webhooks_max: 2_000,
+        webhook_bytes: 128 << 20,
+        schedule_updates_max: 256,
+    };
+    let push = cluster.block_on(name, async {
+        Push::start(node.clone(), settings, PushMetrics::default())
+    });
+    let service = QueueService::new(
+        Arc::new(OnceLock::from(node.clone())),
+        Arc::new(OnceLock::from(push)),
+        None,
+        Default::default(),
+    );
+    node.groups().set_peer_api(Arc::new(service.clone()));
+    service
 }
 
 pub(crate) fn name(queue: &str) -> TubeName {

@@ -78,3 +78,31 @@ fn a_key_is_scoped_to_its_token() {
         assert_eq!(first, retry, "{}", route.path);
     }
 }
+
+/// The new node's empty state has the lowest feature level, at which keys are stored differently.
+#[test]
+fn a_node_that_is_joining_recognizes_a_retry() {
+    let mut group = Group::start();
+    group.create_queue("q");
+    let schedule = r#"{"at": "2999-01-01T00:00:00Z", "queue": "q"}"#;
+    let saved = group.call_raw(&Caller::node(), &raw(&PutSchedule::ROUTE, "q", schedule));
+    assert!(saved.status().is_success(), "{saved:?}");
+    let caller = group.caller(&["admin:*"]);
+    let mut request = raw(&RunSchedule::ROUTE, "q", "");
+    request
+        .headers
+        .insert(IDEMPOTENCY_KEY, "k".parse().expect("a key"));
+    let first: Value = parse_response(&group.call_raw(&caller, &request)).expect("a run");
+
+    let joining = group.start_empty_node("joining");
+    let retry = async {
+        loop {
+            match parse_response::<Value>(&joining.call_raw(&caller, &request).await) {
+                Ok(repeated) => break repeated,
+                Err(_) => tokio::task::yield_now().await,
+            }
+        }
+    };
+    let (repeated, ()) = group.run(futures::future::join(retry, group.add_member("joining")));
+    assert_eq!(repeated, first);
+}
