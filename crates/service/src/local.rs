@@ -500,9 +500,9 @@ impl LocalQueues {
         self.read_local(keeps).unwrap_or(false)
     }
 
-    /// Whether the cluster has `feature`. Use this instead of [`Self::has`] before a request's first
-    /// linearizable read. A node that is joining accepts requests while its state is still empty,
-    /// and so at the lowest level.
+    /// Whether the cluster has `feature`. Use this instead of [`Self::has`] before a request's
+    /// first linearizable read. A node that is joining accepts requests while its state is still
+    /// empty, and so at the lowest level.
     pub async fn cluster_has(&self, feature: Feature) -> Result<bool, Problem> {
         if !self.has(feature) {
             self.catch_up().await?;
