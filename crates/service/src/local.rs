@@ -505,6 +505,8 @@ impl LocalQueues {
     /// empty, and so at the lowest level.
     pub async fn cluster_has(&self, feature: Feature) -> Result<bool, Problem> {
         if !self.has(feature) {
+            // Without a majority, callers of `catch_up_shared` time out one after another. Every
+            // pull would then wait for all the pulls before it.
             self.catch_up().await?;
         }
         Ok(self.has(feature))
