@@ -255,6 +255,8 @@ async function stoppedWorkers(page, [first, ...others]) {
   await first.stop('SIGKILL');
   await checkQueues(page, { low: { workers: others.length, attention: 'workers_busy' } });
   await Promise.all(others.map((worker) => worker.stop('SIGTERM')));
+  // A key floods a queue only while other jobs wait, and the fair queue has delivered those.
+  await app.send('default 1');
   // This status appears only after a gap in the deliveries, which exceeds the short timeout.
   await waitFor('default', () => views.fromApi(0, 'default'), { attention: 'no_workers' }, VIEW_TIMEOUT_MS);
   await checkQueues(page, {
