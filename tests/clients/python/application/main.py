@@ -15,6 +15,12 @@ def connect() -> greenstalk.Client:
     return greenstalk.Client((HOST, int(PORT)), use=TUBE, watch=TUBE)
 
 
+def reconnect() -> greenstalk.Client:
+    # The manual advises a pause. A node that is being killed can still accept a connection, and then resets it.
+    time.sleep(0.5)
+    return connect()
+
+
 def report(event: str, key: str) -> None:
     os.write(1, f"{event} {key}\n".encode())
 
@@ -25,14 +31,14 @@ def work() -> None:
         try:
             job = client.reserve()
         except OSError:
-            client = connect()
+            client = reconnect()
             continue
         report("run", job.body)
         time.sleep(int(os.environ["JOB_SECONDS"]))
         try:
             client.delete(job)
         except OSError:
-            client = connect()
+            client = reconnect()
             client.delete(job)
 
 
