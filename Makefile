@@ -347,7 +347,7 @@ fault-report:
 	@$(call driver,trellis-chaos) mkdir -p "$(OUT)"; "$$CARGO_TARGET_DIR/fast/trellis-chaos" report --results "$$BUILD_CACHE/results" \
 		--out "$(OUT)/fault-report.md" --page docs/internals/fault-report.md
 
-# Explores small configurations exhaustively and larger ones randomly, then removes each protocol rule in turn.
+# Searches small configurations up to a time limit and larger ones randomly, then removes each protocol rule in turn.
 model:
 	@$(INSTALL) build
 	@$(call driver,trellis-sim) sim="$$CARGO_TARGET_DIR/fast/trellis-sim"; $(if $(filter walk,$(MODEL)),,"$$sim" model exhaustive &&) \
