@@ -45,7 +45,7 @@ impl SessionState {
         now: Instant,
         outbound: &mut Outbound,
     ) {
-        let is_last_started = index + 1 + self.queued == self.slots.len();
+        let is_last_started = !self.has_started_after(index);
         let slot = &mut self.slots[index];
         if std::mem::take(&mut slot.is_interrupted)
             && is_last_started

@@ -106,11 +106,20 @@ impl SessionState {
         let Some(index) = index else {
             return RevokeOutcome::Unaffected;
         };
-        if index > 0 || self.slots.len() - self.queued > 1 {
+        if index > 0 || self.has_started_after(index) {
             return RevokeOutcome::MustClose;
         }
         self.repeat_reserve(index, now, outbound);
         RevokeOutcome::Requeued
+    }
+
+    /// Returns whether a request after the one at `index` has started. A large kick is queued
+    /// between its chunks, and counts once it has moved a job.
+    pub(super) fn has_started_after(&self, index: usize) -> bool {
+        let next = index + 1;
+        let first_queued = self.slots.len() - self.queued;
+        let next_slot = self.slots.get(next);
+        next < first_queued || next_slot.is_some_and(|slot| slot.kick_progress.kicked > 0)
     }
 
     /// Requeues the reserve or pull at `index` with the remainder of its timeout.

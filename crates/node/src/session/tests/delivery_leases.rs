@@ -24,7 +24,7 @@ impl SessionFixture {
     }
 
     /// Suspends the node, and revokes the reservations made in the last `ms` milliseconds.
-    fn suspend_and_revoke(&mut self, ms: u64) {
+    pub(super) fn suspend_and_revoke(&mut self, ms: u64) {
         let incarnation = Self::incarnation(1);
         let after = Timestamp(self.cluster_time_ms - ms);
         self.apply_leader_command(LeaderCommand::SuspendIncarnation(incarnation));

@@ -138,3 +138,27 @@ fn a_large_kick_is_throttled_while_other_clients_are_active() {
     fixture.commit();
     assert_eq!(ann.take_replies(), [format!("Kicked({bound})")]);
 }
+
+/// A repeated reserve would run after part of the kick, and could get one of its jobs.
+#[test]
+fn revoking_a_reserve_between_the_chunks_of_a_later_kick_closes_the_session() {
+    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    put_delayed_jobs(&mut fixture, 2 * limits::KICK_CHUNK_JOBS);
+    let ann = fixture.connect();
+    fixture.send(&ann, [put("x"), POLL, Request::Kick { bound: 9_999 }]);
+    fixture.send_batches();
+    fixture.commit();
+    // The second chunk is the first to move jobs. It takes time, so the kick pauses after it.
+    fixture.send_batches();
+    fixture.advance(1);
+    fixture.commit();
+    assert_eq!(
+        fixture.machine.server().ready,
+        u64::from(limits::KICK_CHUNK_JOBS)
+    );
+    assert_eq!(fixture.send_batches(), 0, "the kick is paused");
+    assert_eq!(ann.take_replies().len(), 1, "only the put is answered");
+
+    fixture.suspend_and_revoke(1_000);
+    assert_eq!(ann.take_replies(), ["closed: Fenced"]);
+}
