@@ -67,9 +67,10 @@ struct SessionRecord {
     /// The replies whose job was taken over before the client received them. The node may already
     /// have been sending them.
     taken_over: BTreeMap<usize, ReplySummary>,
-    /// The command that found its job reserved by another session, until it is applied again or
-    /// answered.
-    pending_claim: Option<usize>,
+    /// The commands that found their job reserved by another session, until they are applied again
+    /// or answered. There are two if a revoked `reserve-job` is repeated before a pending claim,
+    /// and finds that another session now has its job.
+    pending_claims: BTreeSet<usize>,
     /// The reserves that got `TIMED_OUT` without a log entry.
     unlogged_polls: BTreeSet<usize>,
     /// The client has half-closed, so its reserves may be submitted with a timeout of zero.
@@ -101,25 +102,8 @@ impl InvariantChecker {
         client: usize,
         first_index: usize,
     ) {
-        self.sessions.insert(
-            session,
-            SessionRecord {
-                node,
-                client,
-                next_to_apply: first_index,
-                next_to_answer: first_index,
-                outcomes: BTreeMap::new(),
-                blocked: VecDeque::new(),
-                withdrawn: BTreeSet::new(),
-                revoked: BTreeSet::new(),
-                unrepeatable: BTreeMap::new(),
-                taken_over: BTreeMap::new(),
-                pending_claim: None,
-                unlogged_polls: BTreeSet::new(),
-                half_closed: false,
-                closed: false,
-            },
-        );
+        self.sessions
+            .insert(session, SessionRecord::new(node, client, first_index));
     }
 
     /// Records that a client has half-closed its current connection.
@@ -203,7 +187,7 @@ impl InvariantChecker {
                     }
                 }
                 Event::DeferredReply { session, reply } => {
-                    self.on_deferred_reply(*session, reply)?
+                    self.on_deferred_reply(setup, *session, reply)?
                 }
                 Event::TakenOver { session, job }
                     if !self.suspended.contains(&session.incarnation) =>
@@ -302,9 +286,9 @@ impl InvariantChecker {
                         self.deleted.insert(job.0);
                     }
                     if matches!(reply, CommandReply::ReservedBy(_)) {
-                        record.pending_claim = Some(index);
+                        record.pending_claims.insert(index);
                     }
-                    record.outcomes.insert(index, (keyword, job));
+                    record.set_outcome(setup, index, (keyword, job));
                 }
                 CommandStatus::Blocked => record.blocked.push_back(index),
                 CommandStatus::NoReply | CommandStatus::Skipped => {}
@@ -315,6 +299,7 @@ impl InvariantChecker {
 
     fn on_deferred_reply(
         &mut self,
+        setup: &Setup,
         session: SessionId,
         reply: &CommandReply,
     ) -> Result<(), String> {
@@ -330,7 +315,7 @@ impl InvariantChecker {
         if let Some(record) = self.sessions.get_mut(&session)
             && let Some(index) = record.blocked.pop_front()
         {
-            record.outcomes.insert(index, summary);
+            record.set_outcome(setup, index, summary);
         }
         Ok(())
     }
@@ -406,9 +391,9 @@ impl InvariantChecker {
         // A repeated claim that has timed out may still be applied, but only if the node says so by
         // closing.
         let may_still_apply = outcome_unknown && reply.0 == "INTERNAL_ERROR";
-        record
-            .pending_claim
-            .take_if(|claim| *claim == index && !may_still_apply);
+        if !may_still_apply {
+            record.pending_claims.remove(&index);
+        }
         let script = &setup.scripts[record.node][record.client];
         let Some(command) = script.get(index) else {
             return Err(format!(
@@ -477,6 +462,53 @@ impl InvariantChecker {
 }
 
 impl SessionRecord {
+    fn new(node: usize, client: usize, first_index: usize) -> Self {
+        Self {
+            node,
+            client,
+            next_to_apply: first_index,
+            next_to_answer: first_index,
+            outcomes: BTreeMap::new(),
+            blocked: VecDeque::new(),
+            withdrawn: BTreeSet::new(),
+            revoked: BTreeSet::new(),
+            unrepeatable: BTreeMap::new(),
+            taken_over: BTreeMap::new(),
+            pending_claims: BTreeSet::new(),
+            unlogged_polls: BTreeSet::new(),
+            half_closed: false,
+            closed: false,
+        }
+    }
+
+    /// Records the log's reply to the command at `index`.
+    ///
+    /// If a repeated reserve gets the job that a later claim waits for, the claim's `NOT_FOUND` is
+    /// no longer true, and the node must submit the claim again. A commit timeout can come first.
+    fn set_outcome(&mut self, setup: &Setup, index: usize, outcome: ReplySummary) {
+        self.outcomes.insert(index, outcome);
+        if setup.faults.commit_timeouts > 0 {
+            return;
+        }
+        let script = &setup.scripts[self.node][self.client];
+        for claim in &self.pending_claims {
+            if let ScriptCommand::ReserveJob(job)
+            | ScriptCommand::Delete(job)
+            | ScriptCommand::Release(job) = script[*claim]
+                && outcome == ("RESERVED", job)
+            {
+                self.outcomes.remove(claim);
+            }
+        }
+    }
+
+    /// Returns whether a command after `index` has taken effect. A pending claim has not.
+    fn has_effect_after(&self, index: usize) -> bool {
+        let completed = self.outcomes.keys();
+        let mut applied = completed.chain(&self.blocked);
+        applied.any(|other| *other > index && !self.pending_claims.contains(other))
+    }
+
     /// Records that the session has lost `job`, and returns the index of the command that reserved
     /// it, which may now be applied again.
     ///
@@ -502,7 +534,7 @@ impl SessionRecord {
         let find_next = |is_match: &dyn Fn(ScriptCommand) -> bool| {
             let revoked = self.revoked.iter().copied();
             let repeatable = revoked.filter(|index| !self.unrepeatable.contains_key(index));
-            let resubmitted = self.pending_claim.into_iter().chain(repeatable);
+            let resubmitted = repeatable.chain(self.pending_claims.iter().copied());
             resubmitted
                 .chain(self.next_to_apply..script.len())
                 .find(|candidate| {
@@ -545,16 +577,20 @@ impl SessionRecord {
         index: usize,
     ) -> Result<(), String> {
         let script = &setup.scripts[self.node][self.client];
-        match self.pending_claim.take() {
-            Some(claim) if claim == index => return Ok(()),
-            Some(claim) => {
+        // Only a later command can overtake a claim. If reserve #0 is revoked while claim #1 waits
+        // for its job's holder, the node may repeat #0, because the claim has changed nothing yet.
+        // The claim stays pending, so #2 still has to wait for it.
+        if let Some(claim) = self.pending_claims.range(..index).next() {
+            return Err(format!(
+                "ORDER: #{index} of {session} overtook the claim #{claim}"
+            ));
+        }
+        if self.pending_claims.remove(&index) || self.revoked.remove(&index) {
+            if self.has_effect_after(index) {
                 return Err(format!(
-                    "ORDER: #{index} of {session} overtook the claim #{claim}"
+                    "ORDER: #{index} of {session} was repeated after a later command took effect"
                 ));
             }
-            None => {}
-        }
-        if self.revoked.remove(&index) {
             return Ok(());
         }
         if index < self.next_to_apply {
@@ -590,5 +626,111 @@ impl SessionRecord {
         }
         self.next_to_apply = index + 1;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{
+        FaultBudget,
+        ScriptCommand::{Delete, Put, Reserve},
+        violation_kind,
+    };
+
+    const RESERVE: usize = 0;
+    const CLAIM: usize = 1;
+    const PUT: usize = 2;
+    const RESERVED_JOB: u64 = 1;
+    const CLAIMED_JOB: u64 = 2;
+    const NOT_FOUND: ReplySummary = ("NOT_FOUND", 0);
+
+    /// A session whose reserve got a job, and whose claim then found another holder. The client has
+    /// received neither reply.
+    fn session_with_pending_claim() -> SessionRecord {
+        let mut record = SessionRecord::new(0, 0, RESERVE);
+        assert_eq!(apply(&mut record, RESERVE), Ok(()));
+        record.outcomes.insert(RESERVE, ("RESERVED", RESERVED_JOB));
+        assert_eq!(apply(&mut record, CLAIM), Ok(()));
+        record.pending_claims.insert(CLAIM);
+        record.outcomes.insert(CLAIM, NOT_FOUND);
+        record
+    }
+
+    fn session_with_repeated_reserve() -> SessionRecord {
+        let mut record = session_with_pending_claim();
+        assert_eq!(record.on_revoked(RESERVED_JOB), Some(RESERVE));
+        assert_eq!(apply(&mut record, RESERVE), Ok(()));
+        record
+    }
+
+    fn setup() -> Setup {
+        let mut setup = Setup {
+            scripts: Default::default(),
+            faults: FaultBudget::default(),
+            unanswered_max: 3,
+            uncommitted_max: 4,
+            dropped_rule: None,
+        };
+        setup.scripts[0][0] = vec![Reserve, Delete(CLAIMED_JOB), Put];
+        setup
+    }
+
+    /// Applies the command at `index`. The error is the kind of violation.
+    fn apply(record: &mut SessionRecord, index: usize) -> Result<(), String> {
+        record
+            .check_order(&setup(), SessionId::default(), index)
+            .map_err(|message| violation_kind(&message).to_owned())
+    }
+
+    #[test]
+    fn a_claim_follows_a_repeated_reserve_once() {
+        let mut record = session_with_repeated_reserve();
+        assert_eq!(apply(&mut record, CLAIM), Ok(()));
+        assert_eq!(apply(&mut record, PUT), Ok(()));
+        assert_eq!(apply(&mut record, CLAIM), Err("DUPLICATE".to_owned()));
+    }
+
+    #[test]
+    fn a_reserve_is_repeated_only_after_a_revocation() {
+        for mut record in [
+            session_with_pending_claim(),
+            session_with_repeated_reserve(),
+        ] {
+            assert_eq!(apply(&mut record, RESERVE), Err("DUPLICATE".to_owned()));
+        }
+    }
+
+    #[test]
+    fn no_command_overtakes_a_claim_after_a_repeated_reserve() {
+        let mut record = session_with_repeated_reserve();
+        assert_eq!(apply(&mut record, PUT), Err("ORDER".to_owned()));
+    }
+
+    #[test]
+    fn a_reserve_is_not_repeated_after_the_claim_took_effect() {
+        let mut record = session_with_pending_claim();
+        assert_eq!(apply(&mut record, CLAIM), Ok(()));
+        record.outcomes.insert(CLAIM, ("DELETED", 0));
+        assert_eq!(record.on_revoked(RESERVED_JOB), Some(RESERVE));
+        assert_eq!(apply(&mut record, RESERVE), Err("ORDER".to_owned()));
+    }
+
+    #[test]
+    fn a_claim_may_not_fail_if_the_repeated_reserve_got_its_job() {
+        for (job, outcome) in [(RESERVED_JOB, Some(&NOT_FOUND)), (CLAIMED_JOB, None)] {
+            let mut record = session_with_repeated_reserve();
+            record.set_outcome(&setup(), RESERVE, ("RESERVED", job));
+            assert_eq!(record.outcomes.get(&CLAIM), outcome);
+        }
+    }
+
+    #[test]
+    fn two_pending_claims_keep_their_order() {
+        let mut record = session_with_repeated_reserve();
+        record.pending_claims.insert(RESERVE);
+        assert_eq!(apply(&mut record.clone(), CLAIM), Err("ORDER".to_owned()));
+        assert_eq!(apply(&mut record, RESERVE), Ok(()));
+        assert_eq!(apply(&mut record, CLAIM), Ok(()));
     }
 }

@@ -67,6 +67,14 @@ fn a_repeated_claim_with_an_unknown_outcome_is_no_duplicate() {
     }
 }
 
+/// A `reserve-job` is revoked while the `delete` after it waits for another job's holder.
+#[test]
+fn a_repeated_reserve_does_not_overtake_a_later_claim() {
+    if let Some((_, violation)) = walk(1_237_631_284, None, 1, TIME_LIMIT).violation {
+        panic!("{violation}");
+    }
+}
+
 #[test]
 fn a_seed_reproduces_its_walk() {
     let steps = || walk(4_711, None, 50, TIME_LIMIT).steps;
