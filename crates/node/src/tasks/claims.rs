@@ -49,8 +49,6 @@ pub(super) async fn await_holder(
             sleep(QUERY_INTERVAL).await;
         }
     };
-    // A holder that still exists may have lost the job, even to the claim's own session: a revoked
-    // reserve before the claim is repeated, and can get that job. `NOT_FOUND` would then be wrong.
     tokio::select! {
         biased;
         () = lost_job => context.with_sessions(|sessions| sessions.retry_claim(&read, time::now())),

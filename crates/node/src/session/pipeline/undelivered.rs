@@ -12,7 +12,7 @@ use trellis_queue::{Command, UndeliveredJobs};
 use trellis_types::{JobId, Seconds, SessionId, TubeName};
 use trellis_wire::beanstalk::Request;
 
-use super::{RequestState, SessionState};
+use super::{KickProgress, RequestState, SessionState};
 use crate::{
     SessionReply, SessionRequest,
     session::{DeliveryLease, Outbound, delivery_lease::DeliveryState},
@@ -125,6 +125,13 @@ impl SessionState {
     /// Requeues the reserve or pull at `index` with the remainder of its timeout.
     pub(super) fn repeat_reserve(&mut self, index: usize, now: Instant, outbound: &mut Outbound) {
         self.requeue_from(index, outbound);
+        // What a later request has found so far would be older than the repeated reserve. For
+        // example, the reserve can get the job for which a claim has found another holder.
+        for later in self.slots.iter_mut().skip(index + 1) {
+            later.holder = None;
+            later.kick_progress = KickProgress::default();
+            later.waiting_since = None;
+        }
         let slot = &mut self.slots[index];
         let waited = slot.waiting_since.take();
         let timeout = match &mut slot.request {

@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use trellis_queue::{
-    Command, FEATURE_LEVEL, LeaderCommand,
+    Batch, BatchItem, Command, EntryContent, FEATURE_LEVEL, LeaderCommand,
     managed::{Policy, PullCommand, SetQueue},
 };
-use trellis_types::{JobId, Seconds, Timestamp, TubeName};
+use trellis_types::{
+    ConnectionId, Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, Timestamp, TubeName,
+};
 use trellis_wire::beanstalk::Request;
 
 use super::{COMMIT_TIMEOUT, Client, POLL, RESERVE, SessionFixture, put};
@@ -29,6 +31,32 @@ impl SessionFixture {
         let after = Timestamp(self.cluster_time_ms - ms);
         self.apply_leader_command(LeaderCommand::SuspendIncarnation(incarnation));
         self.apply_leader_command(LeaderCommand::RevokeReservations { incarnation, after });
+    }
+
+    /// Ends the suspension of the node, and renews its lease.
+    pub(super) fn resume(&mut self) {
+        self.apply_leader_command(LeaderCommand::ResumeIncarnation(Self::incarnation(1)));
+        self.renew_lease();
+    }
+
+    /// Applies command number `seq`, counted from 1, of a client on another node.
+    pub(super) fn apply_on_other_node(&mut self, seq: u64, command: Command) {
+        let incarnation = IncarnationId {
+            node: NodeId(2),
+            epoch: Epoch(1),
+        };
+        if seq == 1 {
+            self.apply_leader_command(LeaderCommand::OpenIncarnation(incarnation));
+        }
+        let item = BatchItem {
+            connection: ConnectionId(1),
+            command,
+        };
+        self.apply(EntryContent::Batches(vec![Batch {
+            incarnation,
+            seq,
+            items: vec![item],
+        }]));
     }
 
     fn reserve_count(&self, job: u64) -> u32 {
@@ -80,10 +108,7 @@ fn a_revoked_reserve_is_resubmitted_with_its_remaining_timeout() {
     fixture.advance(2_900);
     fixture.tick();
     assert_eq!(ann.take_replies(), [""; 0]);
-    fixture.apply_leader_command(LeaderCommand::ResumeIncarnation(
-        SessionFixture::incarnation(1),
-    ));
-    fixture.renew_lease();
+    fixture.resume();
     assert_eq!(
         (ann.take_replies(), fixture.reserve_count(1)),
         (vec!["reserved 1".into()], 1)
@@ -149,6 +174,31 @@ fn revoking_a_pipelined_reserve_closes_the_session() {
         (fixture.machine.server().ready, fixture.reserve_count(1)),
         (2, 0)
     );
+}
+
+#[test]
+fn a_waiting_claim_is_submitted_again_after_a_repeated_reserve() {
+    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let producer = fixture.connect();
+    fixture.send(&producer, [put("x"), put("y")]);
+    fixture.commit_all();
+    let job = JobId(1);
+    fixture.apply_on_other_node(1, Command::ReserveJob { job });
+    let worker = fixture.connect();
+    fixture.send(&worker, [RESERVE, Request::Delete(job)]);
+    fixture.commit_all();
+    fixture.suspend_and_revoke(1_000);
+
+    // The repeated reserve gets the job for which the delete had found another holder.
+    let release = Command::Release {
+        job,
+        priority: Priority(0),
+        delay: Seconds(0),
+    };
+    fixture.apply_on_other_node(2, release);
+    fixture.resume();
+    fixture.commit_all();
+    assert_eq!(worker.take_replies(), ["reserved 1", "Deleted"]);
 }
 
 #[test]

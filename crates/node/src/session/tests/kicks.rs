@@ -1,5 +1,6 @@
 //! Tests of kicks that are too large for one log entry.
 
+use trellis_queue::Command;
 use trellis_types::{Seconds, limits};
 
 use super::*;
@@ -161,4 +162,32 @@ fn revoking_a_reserve_between_the_chunks_of_a_later_kick_closes_the_session() {
 
     fixture.suspend_and_revoke(1_000);
     assert_eq!(ann.take_replies(), ["closed: Fenced"]);
+}
+
+#[test]
+fn a_kick_that_has_moved_no_job_starts_again_after_a_repeated_reserve() {
+    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    put_delayed_jobs(&mut fixture, 3);
+    let ann = fixture.connect();
+    fixture.send(&ann, [put("x"), RESERVE, Request::Kick { bound: 9_999 }]);
+    // The first chunk finds no buried job. It takes time, so the kick pauses after it.
+    fixture.send_batches();
+    fixture.advance(1);
+    fixture.commit();
+    assert_eq!(fixture.send_batches(), 0, "the kick is paused");
+    assert_eq!(ann.take_replies(), ["inserted 4"]);
+    fixture.suspend_and_revoke(1_000);
+    fixture.commit_all();
+
+    // Another node's worker buries the job while the repeated reserve waits.
+    let job = JobId(4);
+    let priority = trellis_types::Priority(0);
+    fixture.apply_on_other_node(1, Command::ReserveJob { job });
+    fixture.apply_on_other_node(2, Command::Bury { job, priority });
+    fixture.resume();
+    let bob = fixture.connect();
+    fixture.send(&bob, [put("y")]);
+    fixture.advance(100);
+    fixture.commit_all();
+    assert_eq!(ann.take_replies(), ["reserved 5", "Kicked(1)"]);
 }
