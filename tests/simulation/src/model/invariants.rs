@@ -15,7 +15,7 @@
 //!
 //! An error is a message that starts with the kind of violation, such as `DUPLICATE:`.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_queue::{
     Batch, BatchStatus, Command, CommandReply, CommandStatus, Entry, EntryContent, Event, JobState,
@@ -23,10 +23,10 @@ use trellis_queue::{
 };
 use trellis_types::{ConnectionId, IncarnationId, JobId, SessionId};
 
-use super::setup::{NO_CONNECTION, ScriptCommand, Setup, TIMEOUT_BASE, TIMEOUT_STEP};
-
-/// A reply's protocol keyword and its job ID, or 0 if it has none.
-pub(crate) type ReplySummary = (&'static str, u64);
+use super::{
+    session_record::{ReplySummary, SessionRecord},
+    setup::{NO_CONNECTION, ScriptCommand, Setup},
+};
 
 /// The record of earlier entries and replies against which each new one is checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -40,42 +40,6 @@ pub(crate) struct InvariantChecker {
     deleted: BTreeSet<u64>,
     /// For each job, the number of `RESERVED` replies that clients received.
     deliveries: BTreeMap<u64, u32>,
-}
-
-/// The progress of one session. Commands are identified by their index in the client's script.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct SessionRecord {
-    node: usize,
-    client: usize,
-    /// The index after that of the latest command that the log applied in order.
-    next_to_apply: usize,
-    /// The command to which the client's next reply belongs.
-    next_to_answer: usize,
-    outcomes: BTreeMap<usize, ReplySummary>,
-    /// The blocked reserves, oldest first. There can briefly be more than one, if a reserve
-    /// completes within the batch in which the next one blocks.
-    blocked: VecDeque<usize>,
-    /// The commands that failed with an error that promises that they had no effect.
-    withdrawn: BTreeSet<usize>,
-    /// The reserves that lost their job before the client received the reply. The node may submit
-    /// them again.
-    revoked: BTreeSet<usize>,
-    /// The reserve commands whose job was revoked and that the node cannot have resubmitted,
-    /// because it has not applied the revocation yet or has closed the connection. Maps the
-    /// command's index in the client's script to the job's ID.
-    unrepeatable: BTreeMap<usize, u64>,
-    /// The replies whose job was taken over before the client received them. The node may already
-    /// have been sending them.
-    taken_over: BTreeMap<usize, ReplySummary>,
-    /// The commands that found their job reserved by another session, until they are applied again
-    /// or answered. There are two if a revoked `reserve-job` is repeated before a pending claim,
-    /// and finds that another session now has its job.
-    pending_claims: BTreeSet<usize>,
-    /// The reserves that got `TIMED_OUT` without a log entry.
-    unlogged_polls: BTreeSet<usize>,
-    /// The client has half-closed, so its reserves may be submitted with a timeout of zero.
-    half_closed: bool,
-    closed: bool,
 }
 
 fn summarize(reply: &CommandReply) -> ReplySummary {
@@ -187,7 +151,7 @@ impl InvariantChecker {
                     }
                 }
                 Event::DeferredReply { session, reply } => {
-                    self.on_deferred_reply(setup, *session, reply)?
+                    self.on_deferred_reply(*session, reply)?
                 }
                 Event::TakenOver { session, job }
                     if !self.suspended.contains(&session.incarnation) =>
@@ -286,9 +250,9 @@ impl InvariantChecker {
                         self.deleted.insert(job.0);
                     }
                     if matches!(reply, CommandReply::ReservedBy(_)) {
-                        record.pending_claims.insert(index);
+                        record.pending_claim = Some(index);
                     }
-                    record.set_outcome(setup, index, (keyword, job));
+                    record.outcomes.insert(index, (keyword, job));
                 }
                 CommandStatus::Blocked => record.blocked.push_back(index),
                 CommandStatus::NoReply | CommandStatus::Skipped => {}
@@ -299,7 +263,6 @@ impl InvariantChecker {
 
     fn on_deferred_reply(
         &mut self,
-        setup: &Setup,
         session: SessionId,
         reply: &CommandReply,
     ) -> Result<(), String> {
@@ -315,7 +278,7 @@ impl InvariantChecker {
         if let Some(record) = self.sessions.get_mut(&session)
             && let Some(index) = record.blocked.pop_front()
         {
-            record.set_outcome(setup, index, summary);
+            record.outcomes.insert(index, summary);
         }
         Ok(())
     }
@@ -391,9 +354,9 @@ impl InvariantChecker {
         // A repeated claim that has timed out may still be applied, but only if the node says so by
         // closing.
         let may_still_apply = outcome_unknown && reply.0 == "INTERNAL_ERROR";
-        if !may_still_apply {
-            record.pending_claims.remove(&index);
-        }
+        record
+            .pending_claim
+            .take_if(|claim| *claim == index && !may_still_apply);
         let script = &setup.scripts[record.node][record.client];
         let Some(command) = script.get(index) else {
             return Err(format!(
@@ -458,279 +421,5 @@ impl InvariantChecker {
         self.ended.retain(|incarnation| {
             incarnation.node != node || incarnation.epoch.0 + 2 >= current_epoch
         });
-    }
-}
-
-impl SessionRecord {
-    fn new(node: usize, client: usize, first_index: usize) -> Self {
-        Self {
-            node,
-            client,
-            next_to_apply: first_index,
-            next_to_answer: first_index,
-            outcomes: BTreeMap::new(),
-            blocked: VecDeque::new(),
-            withdrawn: BTreeSet::new(),
-            revoked: BTreeSet::new(),
-            unrepeatable: BTreeMap::new(),
-            taken_over: BTreeMap::new(),
-            pending_claims: BTreeSet::new(),
-            unlogged_polls: BTreeSet::new(),
-            half_closed: false,
-            closed: false,
-        }
-    }
-
-    /// Records the log's reply to the command at `index`.
-    ///
-    /// If a repeated reserve gets the job that a later claim waits for, the claim's `NOT_FOUND` is
-    /// no longer true, and the node must submit the claim again. A commit timeout can come first.
-    fn set_outcome(&mut self, setup: &Setup, index: usize, outcome: ReplySummary) {
-        self.outcomes.insert(index, outcome);
-        if setup.faults.commit_timeouts > 0 {
-            return;
-        }
-        let script = &setup.scripts[self.node][self.client];
-        for claim in &self.pending_claims {
-            if let ScriptCommand::ReserveJob(job)
-            | ScriptCommand::Delete(job)
-            | ScriptCommand::Release(job) = script[*claim]
-                && outcome == ("RESERVED", job)
-            {
-                self.outcomes.remove(claim);
-            }
-        }
-    }
-
-    /// Returns whether a command after `index` has taken effect. A pending claim has not.
-    fn has_effect_after(&self, index: usize) -> bool {
-        let completed = self.outcomes.keys();
-        let mut applied = completed.chain(&self.blocked);
-        applied.any(|other| *other > index && !self.pending_claims.contains(other))
-    }
-
-    /// Records that the session has lost `job`, and returns the index of the command that reserved
-    /// it, which may now be applied again.
-    ///
-    /// Returns `None` if there is no such command or the client has already received its reply. In
-    /// the latter case, a revocation is caught by the check of the job's reserve count.
-    fn on_revoked(&mut self, job: u64) -> Option<usize> {
-        let is_reservation = |(_, reply): &(&usize, &ReplySummary)| **reply == ("RESERVED", job);
-        let (&index, _) = self.outcomes.iter().rev().find(is_reservation)?;
-        if self.next_to_answer > index {
-            return None;
-        }
-        self.outcomes.remove(&index);
-        self.revoked.insert(index);
-        self.unrepeatable.insert(index, job);
-        Some(index)
-    }
-
-    /// Returns the index of `command` in the client's script. A put carries the index in its body,
-    /// and a reserve that may block carries it in its timeout. Any other command is matched to the
-    /// next one of its kind that may still be applied.
-    fn script_index(&self, setup: &Setup, command: &Command) -> Option<usize> {
-        let script = &setup.scripts[self.node][self.client];
-        let find_next = |is_match: &dyn Fn(ScriptCommand) -> bool| {
-            let revoked = self.revoked.iter().copied();
-            let repeatable = revoked.filter(|index| !self.unrepeatable.contains_key(index));
-            let resubmitted = repeatable.chain(self.pending_claims.iter().copied());
-            resubmitted
-                .chain(self.next_to_apply..script.len())
-                .find(|candidate| {
-                    is_match(script[*candidate])
-                        && !self.unlogged_polls.contains(candidate)
-                        && !self.withdrawn.contains(candidate)
-                })
-        };
-        match command {
-            Command::Put { body, .. } => body.get(2).map(|index| usize::from(*index)),
-            Command::Reserve { timeout, .. } => {
-                let timeout = timeout.map_or(0, |timeout| timeout.0);
-                match (timeout + TIMEOUT_STEP - 1).checked_sub(TIMEOUT_BASE) {
-                    Some(index) => usize::try_from(index / TIMEOUT_STEP).ok(),
-                    None => find_next(&|scripted| {
-                        scripted == ScriptCommand::Poll
-                            || (self.half_closed && scripted == ScriptCommand::Reserve)
-                    }),
-                }
-            }
-            Command::ReserveJob { job } => {
-                find_next(&|scripted| scripted == ScriptCommand::ReserveJob(job.0))
-            }
-            Command::Delete { job } => {
-                find_next(&|scripted| scripted == ScriptCommand::Delete(job.0))
-            }
-            Command::Release { job, .. } => {
-                find_next(&|scripted| scripted == ScriptCommand::Release(job.0))
-            }
-            _ => None,
-        }
-    }
-
-    /// Checks that the command at `index` is not applied twice or ahead of an earlier command, and
-    /// records it as applied.
-    fn check_order(
-        &mut self,
-        setup: &Setup,
-        session: SessionId,
-        index: usize,
-    ) -> Result<(), String> {
-        let script = &setup.scripts[self.node][self.client];
-        // Only a later command can overtake a claim. If reserve #0 is revoked while claim #1 waits
-        // for its job's holder, the node may repeat #0, because the claim has changed nothing yet.
-        // The claim stays pending, so #2 still has to wait for it.
-        if let Some(claim) = self.pending_claims.range(..index).next() {
-            return Err(format!(
-                "ORDER: #{index} of {session} overtook the claim #{claim}"
-            ));
-        }
-        if self.pending_claims.remove(&index) || self.revoked.remove(&index) {
-            if self.has_effect_after(index) {
-                return Err(format!(
-                    "ORDER: #{index} of {session} was repeated after a later command took effect"
-                ));
-            }
-            return Ok(());
-        }
-        if index < self.next_to_apply {
-            return Err(format!(
-                "DUPLICATE: #{index} of {session} took effect twice"
-            ));
-        }
-        if self.withdrawn.contains(&index) {
-            return Err(format!("WITHDRAWN: #{index} of {session} took effect"));
-        }
-        for (earlier, item) in script
-            .iter()
-            .enumerate()
-            .take(index)
-            .skip(self.next_to_apply.max(self.next_to_answer))
-        {
-            if !item.is_logged() && *item != ScriptCommand::Poll {
-                continue;
-            }
-            // The error for a timed-out command can be queued after a `RESERVED` reply that awaits
-            // the delivery lease. Only then may the log skip a command whose client has no error
-            // yet.
-            let is_queued = self
-                .outcomes
-                .get(&self.next_to_answer)
-                .is_some_and(|item| item.0 == "RESERVED");
-            if setup.faults.commit_timeouts == 0 || !is_queued {
-                return Err(format!(
-                    "ORDER: #{index} of {session} took effect, #{earlier} has not"
-                ));
-            }
-            self.withdrawn.insert(earlier);
-        }
-        self.next_to_apply = index + 1;
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::{
-        FaultBudget,
-        ScriptCommand::{Delete, Put, Reserve},
-        violation_kind,
-    };
-
-    const RESERVE: usize = 0;
-    const CLAIM: usize = 1;
-    const PUT: usize = 2;
-    const RESERVED_JOB: u64 = 1;
-    const CLAIMED_JOB: u64 = 2;
-    const NOT_FOUND: ReplySummary = ("NOT_FOUND", 0);
-
-    /// A session whose reserve got a job, and whose claim then found another holder. The client has
-    /// received neither reply.
-    fn session_with_pending_claim() -> SessionRecord {
-        let mut record = SessionRecord::new(0, 0, RESERVE);
-        assert_eq!(apply(&mut record, RESERVE), Ok(()));
-        record.outcomes.insert(RESERVE, ("RESERVED", RESERVED_JOB));
-        assert_eq!(apply(&mut record, CLAIM), Ok(()));
-        record.pending_claims.insert(CLAIM);
-        record.outcomes.insert(CLAIM, NOT_FOUND);
-        record
-    }
-
-    fn session_with_repeated_reserve() -> SessionRecord {
-        let mut record = session_with_pending_claim();
-        assert_eq!(record.on_revoked(RESERVED_JOB), Some(RESERVE));
-        assert_eq!(apply(&mut record, RESERVE), Ok(()));
-        record
-    }
-
-    fn setup() -> Setup {
-        let mut setup = Setup {
-            scripts: Default::default(),
-            faults: FaultBudget::default(),
-            unanswered_max: 3,
-            uncommitted_max: 4,
-            dropped_rule: None,
-        };
-        setup.scripts[0][0] = vec![Reserve, Delete(CLAIMED_JOB), Put];
-        setup
-    }
-
-    /// Applies the command at `index`. The error is the kind of violation.
-    fn apply(record: &mut SessionRecord, index: usize) -> Result<(), String> {
-        record
-            .check_order(&setup(), SessionId::default(), index)
-            .map_err(|message| violation_kind(&message).to_owned())
-    }
-
-    #[test]
-    fn a_claim_follows_a_repeated_reserve_once() {
-        let mut record = session_with_repeated_reserve();
-        assert_eq!(apply(&mut record, CLAIM), Ok(()));
-        assert_eq!(apply(&mut record, PUT), Ok(()));
-        assert_eq!(apply(&mut record, CLAIM), Err("DUPLICATE".to_owned()));
-    }
-
-    #[test]
-    fn a_reserve_is_repeated_only_after_a_revocation() {
-        for mut record in [
-            session_with_pending_claim(),
-            session_with_repeated_reserve(),
-        ] {
-            assert_eq!(apply(&mut record, RESERVE), Err("DUPLICATE".to_owned()));
-        }
-    }
-
-    #[test]
-    fn no_command_overtakes_a_claim_after_a_repeated_reserve() {
-        let mut record = session_with_repeated_reserve();
-        assert_eq!(apply(&mut record, PUT), Err("ORDER".to_owned()));
-    }
-
-    #[test]
-    fn a_reserve_is_not_repeated_after_the_claim_took_effect() {
-        let mut record = session_with_pending_claim();
-        assert_eq!(apply(&mut record, CLAIM), Ok(()));
-        record.outcomes.insert(CLAIM, ("DELETED", 0));
-        assert_eq!(record.on_revoked(RESERVED_JOB), Some(RESERVE));
-        assert_eq!(apply(&mut record, RESERVE), Err("ORDER".to_owned()));
-    }
-
-    #[test]
-    fn a_claim_may_not_fail_if_the_repeated_reserve_got_its_job() {
-        for (job, outcome) in [(RESERVED_JOB, Some(&NOT_FOUND)), (CLAIMED_JOB, None)] {
-            let mut record = session_with_repeated_reserve();
-            record.set_outcome(&setup(), RESERVE, ("RESERVED", job));
-            assert_eq!(record.outcomes.get(&CLAIM), outcome);
-        }
-    }
-
-    #[test]
-    fn two_pending_claims_keep_their_order() {
-        let mut record = session_with_repeated_reserve();
-        record.pending_claims.insert(RESERVE);
-        assert_eq!(apply(&mut record.clone(), CLAIM), Err("ORDER".to_owned()));
-        assert_eq!(apply(&mut record, RESERVE), Ok(()));
-        assert_eq!(apply(&mut record, CLAIM), Ok(()));
     }
 }

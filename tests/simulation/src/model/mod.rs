@@ -25,6 +25,7 @@ mod mutations;
 mod quiescence;
 mod rule;
 mod scenarios;
+mod session_record;
 mod setup;
 mod shared_table;
 mod step;

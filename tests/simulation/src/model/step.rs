@@ -150,11 +150,11 @@ impl World {
             Action::HolderExists(node, claim) | Action::HolderGone(node, claim) => {
                 let node_state = &mut self.nodes[node];
                 if let Some(table) = &mut node_state.table {
-                    // Like a real node, this one prefers its state machine to the holder's answer.
-                    let has_kept_job = table.claims().nth(claim).is_some_and(|(job, holder)| {
-                        node_state.machine.active_holder(job) == Some(holder)
-                    });
-                    table.resolve_claim(claim, has_kept_job, node_state.now);
+                    table.resolve_claim(
+                        claim,
+                        matches!(action, Action::HolderExists(..)),
+                        node_state.now,
+                    );
                 }
             }
         }
