@@ -61,6 +61,14 @@ impl Router {
         }
         confirming.poll_number = Some(number);
         let group = confirming.group;
+        // After a retry, a later request may have polled first. This poll replaces that one.
+        for slot in &mut self.slots {
+            if let RouteState::Confirming(later) = &mut slot.state
+                && later.poll_number.take_if(|sent| *sent != number).is_some()
+            {
+                later.retry_at = Some(now);
+            }
+        }
         self.last_poll_number = number;
         self.send_control(
             group,

@@ -101,6 +101,7 @@ impl Router {
                 };
                 if let Some(retry_at) = retry_at {
                     slot.state = RouteState::Queued(Some(retry_at));
+                    self.restart_later_timeouts(index, now);
                     return;
                 }
                 self.complete(index, group, reply, now);

@@ -28,6 +28,7 @@ mod pending;
 mod plan;
 mod reserve;
 mod resumable;
+mod retry;
 mod rights;
 #[cfg(test)]
 mod tests;
@@ -147,13 +148,14 @@ struct Slot {
     /// Set for a write of a resumable session.
     tag: Option<Box<WriteTag>>,
     state: RouteState,
-    /// When the request was first started. Retries do not reset this.
+    /// When the request was first started, or stopped waiting for an earlier reserve. Its own
+    /// retries do not reset this.
     started_at: Option<Instant>,
     /// When the request was last sent to a group.
     sent_at: Option<Instant>,
     /// Whether the router has interrupted this reserve, because the routing table or the client's
-    /// rights changed, or because a slow node is closing its sessions. A `TIMED_OUT` reply then
-    /// means that the reserve must be routed again.
+    /// rights changed, an earlier request is retried, or a slow node is closing its sessions. A
+    /// `TIMED_OUT` reply then means that the reserve must be routed again.
     rerouted: bool,
 }
 
@@ -396,14 +398,16 @@ impl Router {
 
     /// Emits the reply to the first request if it is complete, and returns whether it did.
     fn emit_first(&mut self, now: Instant) -> bool {
-        let first = self
-            .slots
-            .pop_front_if(|slot| matches!(slot.state, RouteState::Done(_)));
+        let first = self.slots.front();
+        if !first.is_some_and(|slot| matches!(slot.state, RouteState::Done(_))) {
+            return false;
+        }
+        self.restart_later_timeouts(0, now);
         let Some(Slot {
             state: RouteState::Done(reply),
             request,
             ..
-        }) = first
+        }) = self.slots.pop_front()
         else {
             return false;
         };

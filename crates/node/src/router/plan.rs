@@ -24,7 +24,15 @@ impl Router {
         {
             return false;
         }
-        let waited = slot
+        if slot.sent_at.is_some() {
+            if self.interrupt_later_requests(index) {
+                return false;
+            }
+            if self.take_job_of_later_reserve(index) {
+                return true;
+            }
+        }
+        let waited = self.slots[index]
             .started_at
             .map_or(Duration::ZERO, |started_at| now - started_at);
         let plan = self.plan(index, now);
@@ -63,6 +71,7 @@ impl Router {
                     let request = self.numbered(index, group, request);
                     self.send(group, request, ExpectedReply::Reply(number));
                     self.slots[index].sent_at = Some(now);
+                    self.slots[index].rerouted = false;
                     (self.in_flight, self.active_group) = (self.in_flight + 1, group);
                     RouteState::Sent(group)
                 }

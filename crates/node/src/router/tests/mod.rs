@@ -5,18 +5,20 @@ mod drain;
 mod outage;
 mod random;
 mod resumable;
+mod retry;
 mod routing;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
+use trellis_api::permissions::Permissions;
 use trellis_queue::{GroupEntry, LeaderCommand, RoutingRule, RoutingTable};
 use trellis_types::{ConnectionId, GroupId, IncarnationId, JobId, SessionId, Timestamp, TubeName};
 use trellis_wire::beanstalk::Request;
 
 use super::{GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability, Router, RouterAction};
 use crate::{
-    CloseReason, ReplySink, SessionReply, SessionRequest,
+    ClientRights, CloseReason, ReplySink, SessionReply, SessionRequest,
     reply_queue::ReplyQueue,
     session::{
         Phase, SessionKind,
@@ -136,6 +138,16 @@ impl ShardedFixture {
         let requests = commands.into_iter().map(SessionRequest::from).collect();
         let now = self.groups[&HOME].now;
         self.clients[index].router.enqueue(requests, now);
+        self.run_until_idle();
+    }
+
+    fn set_rights(&mut self, index: usize, permissions: &[&str]) {
+        let rights = ClientRights {
+            name: "shop".to_owned(),
+            origin: "a test".to_owned(),
+            permissions: Permissions::parse(permissions).expect("valid permissions"),
+        };
+        self.clients[index].router.set_rights(Arc::new(rights));
         self.run_until_idle();
     }
 

@@ -1,5 +1,5 @@
-//! A randomized test of routers. Workers reserve and settle jobs while links break, nodes stall and
-//! tubes move.
+//! A randomized test of routers. Workers reserve and settle jobs while links break, nodes stall,
+//! tubes move and rights change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,9 @@ use super::{HOME, REMOTE, ShardedFixture, watch_only};
 use crate::session::tests::tube;
 
 const TUBES: [&str; 3] = ["here", "away.a", "away.b"];
+
+const SOME_TUBES: &[&str] = &["consume:here", "consume:away.a"];
+const ALL_TUBES: &[&str] = &["consume"];
 
 struct WorkerModel {
     /// The number of unanswered reserves. They are the worker's latest commands.
@@ -50,7 +53,7 @@ impl RandomScenario {
     fn step(&mut self) {
         let chosen = self.workers.keys().copied().choose(&mut self.random);
         let is_frozen = chosen.is_some_and(|worker| self.fixture.clients[worker].is_frozen);
-        match (self.random.random_range(0..16), chosen) {
+        match (self.random.random_range(0..18), chosen) {
             (0..5, _) => self.put_job(),
             (5, _) if self.workers.len() < 4 => self.add_worker(),
             (6, _) => {
@@ -73,6 +76,7 @@ impl RandomScenario {
                 println!("{worker} loses its connection to the other group");
                 self.fixture.break_session(worker, REMOTE);
             }
+            (10 | 11, Some(worker)) => self.change_rights(worker),
             (_, Some(worker)) => self.send_worker_command(worker),
             (_, None) => self.add_worker(),
         }
@@ -108,11 +112,20 @@ impl RandomScenario {
         };
         self.fixture.send(worker, watch_only(tubes));
         self.fixture.take_replies(worker);
+        if self.random.random() {
+            self.fixture.set_rights(worker, SOME_TUBES);
+        }
         let idle = WorkerModel {
             pending_reserves: 0,
             reserved_jobs: BTreeSet::new(),
         };
         self.workers.insert(worker, idle);
+    }
+
+    fn change_rights(&mut self, worker: usize) {
+        let rights = [SOME_TUBES, ALL_TUBES][self.random.random_range(0..2)];
+        println!("{worker} may now {rights:?}");
+        self.fixture.set_rights(worker, rights);
     }
 
     /// Sends a random command, unless the worker has an unanswered reserve.
@@ -230,13 +243,15 @@ impl RandomScenario {
         );
     }
 
-    /// Resumes all stalled nodes, then checks that no worker waits for a tube that has a ready job.
+    /// Resumes all stalled nodes and grants all rights, then checks that no worker waits for a tube
+    /// that has a ready job.
     fn finish(&mut self) {
         let workers: Vec<_> = self.workers.keys().copied().collect();
         for worker in workers {
             if self.fixture.clients[worker].is_frozen {
                 self.fixture.unfreeze(worker);
             }
+            self.fixture.set_rights(worker, ALL_TUBES);
         }
         for _ in 0..20 {
             self.fixture.advance(400);

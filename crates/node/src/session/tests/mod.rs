@@ -29,7 +29,10 @@ use trellis_types::{
 };
 use trellis_wire::beanstalk::{ProtocolError, Request};
 
-use super::{AppliedEntry, DeliveryLease, PendingRead, ReadQuery, SessionKind, SessionTable};
+use super::{
+    AppliedEntry, DeliveryLease, PendingRead, ReadQuery, SessionKind, SessionTable,
+    read::RightsCheck,
+};
 use crate::{CloseReason, ReplySink, SessionReply, SessionRequest, reply_queue::ReplyQueue};
 
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -301,6 +304,17 @@ impl SessionFixture {
                         },
                         None => SessionReply::NotFound,
                     }
+                }
+                ReadQuery::Rights(RightsCheck::Job(job)) => {
+                    let view = self.machine.job(*job, Timestamp(self.cluster_time_ms));
+                    if self.table.on_job_checked(&read, view, self.now) {
+                        self.table.refuse_job(&read, self.now);
+                    }
+                    continue;
+                }
+                ReadQuery::Rights(RightsCheck::Share(..)) => {
+                    self.table.pass_check(&read, self.now);
+                    continue;
                 }
                 ReadQuery::ListTubes => {
                     SessionReply::Tubes(self.machine.tubes().cloned().collect())

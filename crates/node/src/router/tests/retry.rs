@@ -1,0 +1,112 @@
+//! Tests of requests that are retried after later requests of the pipeline were sent.
+
+use trellis_types::{JobId, Seconds};
+use trellis_wire::beanstalk::Request;
+
+use super::{REMOTE, ShardedFixture, watch_only};
+use crate::session::tests::{put, tube};
+
+const RESERVE_FOR_5_S: Request = Request::ReserveWithTimeout(Seconds(5));
+
+fn remote_job(sequence: u64) -> JobId {
+    JobId((1 << 44) + sequence)
+}
+
+fn reserved(sequence: u64) -> String {
+    format!("reserved {}", remote_job(sequence))
+}
+
+/// Returns a producer that has put `jobs` jobs into a remote tube, and a worker that watches this
+/// tube but may consume only from another.
+fn worker_without_access_to_jobs(jobs: usize) -> (ShardedFixture, usize, usize) {
+    let mut fixture = ShardedFixture::new();
+    let producer = fixture.connect();
+    fixture.send(producer, [Request::Use(tube("away.b"))]);
+    fixture.send(producer, vec![put("x"); jobs]);
+    let worker = fixture.connect();
+    fixture.set_rights(worker, &["consume:away.a"]);
+    fixture.send(worker, watch_only(&["away.a", "away.b"]));
+    fixture.take_replies(worker);
+    (fixture, producer, worker)
+}
+
+#[test]
+fn a_put_to_a_moved_tube_does_not_wait_for_a_later_reserve() {
+    let mut fixture = ShardedFixture::new();
+    let client = fixture.connect();
+    fixture.send(client, watch_only(&["responses"]));
+    fixture.send(client, [Request::Use(tube("requests"))]);
+    fixture.take_replies(client);
+
+    // The router learns of the move only after it has sent both commands.
+    fixture.freeze(client, false);
+    fixture.set_rules(&[("requests", REMOTE)]);
+    fixture.clients[client].is_frozen = false;
+    fixture.send(client, [put("request"), Request::Reserve]);
+    fixture.unfreeze(client);
+    let job = remote_job(1);
+    assert_eq!(fixture.take_replies(client), [format!("inserted {job}")]);
+
+    let server = fixture.connect();
+    fixture.send(server, [Request::Use(tube("responses")), put("response")]);
+    assert_eq!(fixture.take_replies(client), ["reserved 1"]);
+}
+
+#[test]
+fn a_put_that_waited_behind_a_reserve_is_retried_in_the_new_group() {
+    let mut fixture = ShardedFixture::new();
+    let client = fixture.connect();
+    fixture.send(client, watch_only(&["input"]));
+    fixture.send(client, [Request::Use(tube("output"))]);
+    fixture.take_replies(client);
+    fixture.send(client, [Request::Reserve, put("x")]);
+    fixture.advance(60_000);
+    fixture.set_rules(&[("output", REMOTE)]);
+
+    let producer = fixture.connect();
+    fixture.send(producer, [Request::Use(tube("input")), put("y")]);
+    fixture.advance(100);
+    let inserted = format!("inserted {}", remote_job(1));
+    assert_eq!(fixture.take_replies(client), ["reserved 1", &inserted]);
+}
+
+#[test]
+fn a_job_does_not_wait_behind_a_repeated_reserve() {
+    // After two seconds, a job from another group is confirmed before it is delivered.
+    for waited_ms in [0, 60_000] {
+        let (mut fixture, producer, worker) = worker_without_access_to_jobs(1);
+        fixture.send(worker, [Request::Reserve, RESERVE_FOR_5_S]);
+        fixture.advance(waited_ms);
+
+        // This ends the wait of the first reserve, and lets the second one get the job.
+        fixture.set_rights(worker, &["consume"]);
+        assert_eq!(fixture.take_replies(worker), [reserved(1)]);
+
+        fixture.advance(4_000);
+        fixture.send(producer, [put("y")]);
+        assert_eq!(fixture.take_replies(worker), [reserved(2)]);
+    }
+}
+
+#[test]
+fn the_timeout_of_a_repeated_reserve_excludes_the_wait_for_an_earlier_one() {
+    let (mut fixture, producer, worker) = worker_without_access_to_jobs(0);
+    fixture.send(worker, [Request::Reserve, RESERVE_FOR_5_S]);
+    fixture.advance(60_000);
+    fixture.set_rights(worker, &["consume"]);
+    fixture.send(producer, [put("x")]);
+    fixture.advance(4_000);
+    assert_eq!(fixture.take_replies(worker), [reserved(1)]);
+    fixture.advance(1_000);
+    assert_eq!(fixture.take_replies(worker), ["TimedOut"]);
+}
+
+#[test]
+fn a_confirmation_is_repeated_if_an_earlier_request_replaces_its_poll() {
+    let (mut fixture, _, worker) = worker_without_access_to_jobs(2);
+    let reserve_job = Request::ReserveJob(remote_job(1));
+    fixture.send(worker, [Request::Reserve, reserve_job, Request::Reserve]);
+    fixture.advance(3_000);
+    fixture.set_rights(worker, &["consume"]);
+    assert_eq!(fixture.take_replies(worker), [reserved(2), reserved(1)]);
+}
