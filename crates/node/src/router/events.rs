@@ -84,11 +84,7 @@ impl Router {
                     // still overtake this one, if the group starts to accept the tube between the
                     // two.
                     SessionReply::WrongGroup => Some(now + RETRY_DELAY),
-                    SessionReply::TimedOut
-                        if std::mem::take(&mut slot.rerouted) && !self.has_hung_up =>
-                    {
-                        Some(now)
-                    }
+                    SessionReply::TimedOut if slot.rerouted && !self.has_hung_up => Some(now),
                     // The group has a newer routing table, so the tube may only appear empty
                     // because it has moved.
                     reply

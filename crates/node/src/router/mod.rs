@@ -155,7 +155,8 @@ struct Slot {
     sent_at: Option<Instant>,
     /// Whether the router has interrupted this reserve, because the routing table or the client's
     /// rights changed, an earlier request is retried, or a slow node is closing its sessions. A
-    /// `TIMED_OUT` reply then means that the reserve must be routed again.
+    /// `TIMED_OUT` reply then means that the reserve must be routed again. This is also set if the
+    /// reserve has given its job to an earlier one, and is cleared when it is sent again.
     rerouted: bool,
 }
 

@@ -64,7 +64,10 @@ impl Router {
             Plan::Send(group, request) => {
                 let original = &self.slots[index].request;
                 let is_futile = self.down_groups.contains(&group) && !self.names_held_job(original);
-                let has_timed_out = is_futile || waited >= self.group_timeout;
+                // A rerouted reserve has waited for jobs or for an earlier request, not for a group
+                // to accept it, so it is sent once more however late it is.
+                let is_late = waited >= self.group_timeout && !self.slots[index].rerouted;
+                let has_timed_out = is_futile || is_late;
                 if has_timed_out && !may_keep_waiting(original, waited) {
                     RouteState::Done(timeout_reply(&request))
                 } else {

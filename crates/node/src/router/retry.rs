@@ -57,6 +57,7 @@ impl Router {
         let Some(later) = later_slots.find(|slot| is_reserve_with_job(slot)) else {
             return false;
         };
+        later.rerouted = true;
         self.slots[index].state = std::mem::replace(&mut later.state, RouteState::Queued(None));
         true
     }

@@ -4,7 +4,7 @@ use trellis_types::{JobId, Seconds};
 use trellis_wire::beanstalk::Request;
 
 use super::{REMOTE, ShardedFixture, watch_only};
-use crate::session::tests::{put, tube};
+use crate::session::tests::{COMMIT_TIMEOUT, put, tube};
 
 const RESERVE_FOR_5_S: Request = Request::ReserveWithTimeout(Seconds(5));
 
@@ -53,6 +53,34 @@ fn a_put_to_a_moved_tube_does_not_wait_for_a_later_reserve() {
 }
 
 #[test]
+fn an_interrupted_reserve_does_not_fail_because_an_earlier_retry_is_slow() {
+    for (responses, expected) in [(0, "TimedOut"), (1, "reserved 1")] {
+        let mut fixture = ShardedFixture::new();
+        let client = fixture.connect();
+        fixture.send(client, watch_only(&["responses"]));
+        fixture.send(client, [Request::Use(tube("requests"))]);
+        fixture.take_replies(client);
+
+        fixture.freeze(client, false);
+        fixture.set_rules(&[("requests", REMOTE)]);
+        fixture.clients[client].is_frozen = false;
+        fixture.remote_is_stalled = true;
+        let reserve = Request::ReserveWithTimeout(Seconds(1));
+        fixture.send(client, [put("request"), reserve]);
+        fixture.unfreeze(client);
+        fixture.advance(COMMIT_TIMEOUT.as_millis() as u64);
+
+        let server = fixture.connect();
+        fixture.send(server, [Request::Use(tube("responses"))]);
+        fixture.send(server, vec![put("response"); responses]);
+        fixture.remote_is_stalled = false;
+        fixture.run_until_idle();
+        let inserted = format!("inserted {}", remote_job(1));
+        assert_eq!(fixture.take_replies(client), [&inserted, expected]);
+    }
+}
+
+#[test]
 fn a_put_that_waited_behind_a_reserve_is_retried_in_the_new_group() {
     let mut fixture = ShardedFixture::new();
     let client = fixture.connect();
@@ -86,6 +114,37 @@ fn a_job_does_not_wait_behind_a_repeated_reserve() {
         fixture.send(producer, [put("y")]);
         assert_eq!(fixture.take_replies(worker), [reserved(2)]);
     }
+}
+
+#[test]
+fn a_reserve_that_gave_up_its_job_does_not_fail_because_an_earlier_retry_is_slow() {
+    let mut fixture = ShardedFixture::new();
+    let producer = fixture.connect();
+    fixture.send(producer, [Request::Use(tube("input.b")), put("x")]);
+    let worker = fixture.connect();
+    fixture.set_rights(worker, &["consume:input.a", "produce"]);
+    fixture.send(worker, watch_only(&["input.a", "input.b"]));
+    fixture.send(worker, [Request::Use(tube("output"))]);
+    fixture.take_replies(worker);
+    fixture.send(worker, [Request::Reserve]);
+
+    // The rest of the pipeline is sent before the first reserve reports its interruption.
+    fixture.freeze(worker, false);
+    fixture.set_rules(&[("output", REMOTE)]);
+    fixture.set_rights(worker, &["consume", "produce"]);
+    fixture.remote_is_stalled = true;
+    fixture.send(worker, [put("y"), RESERVE_FOR_5_S]);
+    fixture.clients[worker].is_frozen = false;
+    fixture.run_until_idle();
+    fixture.unfreeze(worker);
+    fixture.advance(100);
+    assert_eq!(fixture.take_replies(worker), ["reserved 1"]);
+
+    fixture.advance(COMMIT_TIMEOUT.as_millis() as u64);
+    fixture.remote_is_stalled = false;
+    fixture.run_until_idle();
+    let inserted = format!("inserted {}", remote_job(1));
+    assert_eq!(fixture.take_replies(worker), [&inserted, "TimedOut"]);
 }
 
 #[test]
