@@ -30,20 +30,26 @@ fn worker_without_access_to_jobs(jobs: usize) -> (ShardedFixture, usize, usize) 
     (fixture, producer, worker)
 }
 
-#[test]
-fn a_put_to_a_moved_tube_does_not_wait_for_a_later_reserve() {
-    let mut fixture = ShardedFixture::new();
+/// Returns a client that has sent a put to `requests`, and then `reserve` for `responses`. The
+/// first tube has just moved to the remote group, which the router learns only afterwards.
+fn client_with_put_to_moved_tube(fixture: &mut ShardedFixture, reserve: Request) -> usize {
     let client = fixture.connect();
     fixture.send(client, watch_only(&["responses"]));
     fixture.send(client, [Request::Use(tube("requests"))]);
     fixture.take_replies(client);
 
-    // The router learns of the move only after it has sent both commands.
     fixture.freeze(client, false);
     fixture.set_rules(&[("requests", REMOTE)]);
     fixture.clients[client].is_frozen = false;
-    fixture.send(client, [put("request"), Request::Reserve]);
+    fixture.send(client, [put("request"), reserve]);
     fixture.unfreeze(client);
+    client
+}
+
+#[test]
+fn a_put_to_a_moved_tube_does_not_wait_for_a_later_reserve() {
+    let mut fixture = ShardedFixture::new();
+    let client = client_with_put_to_moved_tube(&mut fixture, Request::Reserve);
     let job = remote_job(1);
     assert_eq!(fixture.take_replies(client), [format!("inserted {job}")]);
 
@@ -56,18 +62,9 @@ fn a_put_to_a_moved_tube_does_not_wait_for_a_later_reserve() {
 fn an_interrupted_reserve_does_not_fail_because_an_earlier_retry_is_slow() {
     for (responses, expected) in [(0, "TimedOut"), (1, "reserved 1")] {
         let mut fixture = ShardedFixture::new();
-        let client = fixture.connect();
-        fixture.send(client, watch_only(&["responses"]));
-        fixture.send(client, [Request::Use(tube("requests"))]);
-        fixture.take_replies(client);
-
-        fixture.freeze(client, false);
-        fixture.set_rules(&[("requests", REMOTE)]);
-        fixture.clients[client].is_frozen = false;
         fixture.remote_is_stalled = true;
         let reserve = Request::ReserveWithTimeout(Seconds(1));
-        fixture.send(client, [put("request"), reserve]);
-        fixture.unfreeze(client);
+        let client = client_with_put_to_moved_tube(&mut fixture, reserve);
         fixture.advance(COMMIT_TIMEOUT.as_millis() as u64);
 
         let server = fixture.connect();
