@@ -35,6 +35,8 @@ impl Router {
     /// has blocked until now, still has 5 s if it is retried.
     pub(super) fn restart_later_timeouts(&mut self, index: usize, now: Instant) {
         let slot = &self.slots[index];
+        // If this request has only just started, so have the later ones. Returning early keeps a
+        // pipeline of reserves from taking quadratic time.
         if !slot.request.properties().is_reserve || slot.started_at == Some(now) {
             return;
         }
