@@ -123,6 +123,8 @@ final class CheckTest extends TestCase
             $output .= "$line\n";
         });
         $check($findings);
-        self::assertMatchesRegularExpression($pattern, "{$output}exit {$findings->exitCode()}");
+        $output .= "exit {$findings->exitCode()}";
+        // PHPUnit 8.5, which GitHub's runners have, and PHPUnit 10 share no assertion for patterns.
+        self::assertSame(1, preg_match($pattern, $output), "$pattern does not match:\n$output");
     }
 }

@@ -2,7 +2,7 @@
 
 declare(strict_types=1);
 
-// The tests use Debian's PHPUnit, so there is no autoloader from Composer.
+// The tests use the system's PHPUnit, 8.5 or later, so there is no autoloader from Composer.
 spl_autoload_register(function (string $class): void {
     $path = strtr($class, ['Trellis\\Tests\\' => 'tests/', 'Trellis\\' => 'src/', '\\' => '/']);
     // Symfony looks for optional classes in a bundle's namespace.
