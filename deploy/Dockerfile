@@ -24,21 +24,22 @@ RUN --mount=type=cache,id=trellis-$TARGETARCH,target=/cache,sharing=locked \
 # DIR may lack THIRD-PARTY-NOTICES, and podman refuses a pattern that matches nothing. So this pattern also matches trellis, and
 # the one below also matches the licenses.
 FROM scratch AS files
-COPY --from=build /[tT][rH]* /
-COPY LICENSE-APACHE LICENSE-MIT /
+COPY --from=build --chmod=644 /[tT][rH]* /
+COPY --chmod=644 LICENSE-APACHE LICENSE-MIT /
 
 # This base image provides the C and C++ libraries, CA certificates, and the user nonroot (65532).
 FROM gcr.io/distroless/cc-debian13:nonroot
-ARG VERSION=0.7.0
+ARG VERSION=0.8.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="trellis" \
       org.opencontainers.image.description="A replicated, highly available beanstalkd" \
       org.opencontainers.image.licenses="MIT OR Apache-2.0" \
       org.opencontainers.image.version="$VERSION" \
       org.opencontainers.image.revision="$REVISION"
-COPY --from=files /trellis /trellis
+# Without --chmod, files that were created under umask 077 would be closed to nonroot. The mode also applies to directories.
+COPY --from=files --chmod=755 /trellis /trellis
 COPY --from=files /[LT]* /usr/share/doc/trellis/
-COPY deploy/image /
+COPY --chmod=755 deploy/image /
 USER 65532:65532
 # WORKDIR creates a directory for that user, so that a new volume mounted there is writable. beanstalkd's images use /data.
 WORKDIR /data
