@@ -13,20 +13,24 @@ PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin:$BUILD_CACHE/servers/bin
 export PATH
 mkdir -p "$BUILD_CACHE"
 
-# Prints how many compilers fit into the available memory, if those are fewer than the cores. One takes up to 1.2 GB.
-# The input is /proc/meminfo, followed by any limits of a container.
+# jobs_that_fit [PROFILE] prints how many compilers fit into the available memory, if those are fewer than the cores. One takes up
+# to 1.2 GB, or 2 GB for a release. The input is /proc/meminfo, followed by any limits of a container.
 jobs_that_fit() {
-    awk -v cores="$(nproc)" '
+    awk -v cores="$(nproc)" -v profile="${1:-}" '
         /^MemAvailable:/ { available = $2 * 1024 }
         /^[0-9]+$/ && (limit == "" || $1 + 0 < limit) { limit = $1 + 0 }
         END {
             if (available == "") exit
             if (limit != "" && limit < available) available = limit
-            jobs = int(available / 1200000000)
+            jobs = int(available / (profile == "release" ? 2000000000 : 1200000000))
             if (jobs < cores + 0) print (jobs < 1 ? 1 : jobs)
         }'
 }
-if [ -z "${CARGO_BUILD_JOBS:-}" ]; then
-    fewer_jobs=$({ cat /proc/meminfo /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes 2>/dev/null || true; } | jobs_that_fit)
-    [ -z "$fewer_jobs" ] || export CARGO_BUILD_JOBS="$fewer_jobs"
-fi
+
+# limit_jobs PROFILE sets CARGO_BUILD_JOBS, unless the user has. FITTED_BUILD_JOBS marks a value that a calling script has set.
+limit_jobs() {
+    case ${CARGO_BUILD_JOBS:-} in "" | "${FITTED_BUILD_JOBS:-}") ;; *) return 0 ;; esac
+    fewer_jobs=$({ cat /proc/meminfo /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes 2>/dev/null || true; } | jobs_that_fit "$1")
+    [ -z "$fewer_jobs" ] || export CARGO_BUILD_JOBS="$fewer_jobs" FITTED_BUILD_JOBS="$fewer_jobs"
+}
+[ -n "${CARGO_BUILD_JOBS:-}" ] || limit_jobs dev

@@ -41,6 +41,7 @@ for argument in "$@"; do
     esac
     previous=$argument
 done
+[ "$profile" != release ] || limit_jobs release
 
 # Cargo builds a binary only for the integration tests of its own package. Other tests would start a stale one.
 needs_server() {

@@ -16,6 +16,7 @@ case $profile in
     fast | release) directory=$profile ;;
     *) echo "PROFILE must be dev, fast or release, not '$profile'" >&2; exit 2 ;;
 esac
+[ "$profile" != release ] || limit_jobs release
 
 [ -d "$CARGO_TARGET_DIR/$directory" ] ||
     echo "The first $profile build takes several minutes, and more if it has to compile RocksDB (shown as trellis-store(build))." >&2
