@@ -4,7 +4,7 @@
 It needs kubectl, Helm 3.18 or later, jq, openssl, and three machines that can pull the images. Use a test cluster: the tests
 cordon, taint and drain machines. They create namespaces, and delete them afterwards. Environment variables:
 
-  IMAGE         the image to test, such as registry.example/trellis:0.7.0
+  IMAGE         the image to test, such as registry.example/trellis:0.8.0
   OLD_IMAGE     the previous release's image; needed for the upgrades from it
   CLIENT_IMAGE  an image with python3
   TEST_IMAGE    an image with sh, nc and wget
