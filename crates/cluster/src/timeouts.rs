@@ -38,8 +38,8 @@ pub(crate) const MISSING_REPORT_AGE: Duration = Duration::from_secs(1);
 /// A report is evidence that its member is live for this long.
 pub(crate) const LIVE_REPORT_AGE_MAX: Duration = Duration::from_millis(1_500);
 
-/// A node that is not the leader treats a member as live if its latest report is at most this old.
-/// The status also uses this to decide whether a report is recent.
+/// A member takes part in replication if its latest report or Raft acknowledgement is at most this
+/// old. The status also uses this to decide whether a report is recent.
 pub(crate) const STATUS_REPORT_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// How long a voter's report of its disk space remains valid. This is longer than a new leader

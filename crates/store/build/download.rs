@@ -74,7 +74,8 @@ fn find_published(version: &str) -> Result<&'static Published> {
         .with_context(|| format!("no download of version {version} is known for {architecture}"))
 }
 
-/// Extracts the library into `directory`. Maven applies the user's mirrors and proxies.
+/// Extracts the library into `directory`. Maven applies the mirrors and proxies in the user's
+/// `settings.xml`, but ignores variables such as `https_proxy`.
 fn unpack(maven: &Path, published: &Published, directory: &Path) -> Result<()> {
     let version = published.version;
     let output = Command::new(maven)

@@ -1,7 +1,8 @@
 //! Hands leadership to another voter while this node has a fault.
 //!
-//! There is one rule: a leader with a [`Fault`] transfers leadership as soon as a voter meets that
-//! fault's demand (`Fault::successor`). Until then it keeps leading.
+//! `Fault::successor` says which [`Fault`]s call for a transfer, and what each demands of the
+//! successor. A leader with such a fault transfers leadership as soon as a voter meets that demand.
+//! Until then it keeps leading.
 //!
 //! A leader steps down for only three other reasons:
 //!
