@@ -144,19 +144,21 @@ fn another_operating_system_is_told_at_once_what_to_do() {
 fn the_number_of_compilers_fits_the_memory() {
     let home = temporary_dir().expect("a directory");
     write_script(&home.path().join("nproc"), "echo 16");
-    for (memory, jobs) in [
-        (r"MemAvailable: 3800000 kB\nmax", "3"),
-        (r"MemAvailable: 500000 kB", "1"),
-        (r"MemAvailable: 64000000 kB\n9223372036854771712", ""),
-        (r"MemAvailable: 64000000 kB\n2500000000", "2"),
+    for (memory, profile, jobs) in [
+        (r"MemAvailable: 3800000 kB\nmax", "", "3"),
+        (r"MemAvailable: 3800000 kB\nmax", "release", "1"),
+        (r"MemAvailable: 500000 kB", "", "1"),
+        (r"MemAvailable: 64000000 kB\n9223372036854771712", "", ""),
+        (r"MemAvailable: 64000000 kB\n2500000000", "", "2"),
     ] {
-        let line =
-            format!("PATH=~:$PATH; . tests/scripts/cache.sh; printf '{memory}\\n' | jobs_that_fit");
+        let line = format!(
+            "PATH=~:$PATH; . tests/scripts/cache.sh; printf '{memory}\\n' | jobs_that_fit {profile}"
+        );
         let output = shell(home.path(), "", &line);
         assert_eq!(
             String::from_utf8_lossy(&output.stdout).trim(),
             jobs,
-            "{memory}"
+            "{memory} {profile}"
         );
     }
 }
