@@ -322,8 +322,8 @@ soak:
 	@$(INSTALL) soak
 	@$(SUITE_SERVER) export TRELLIS_BIN="$$server" TRELLIS_ROUNDS=$(ROUNDS) TRELLIS_MESSAGES=100000 TRELLIS_LATENCY_BOUNDS=1; \
 		$(CARGO) test --profile fast --package trellis-tests --test e2e -- --nocapture --test-threads 1 \
-			failover:: partition:: leases:: groups::six_nodes_are_one_queue cluster::protocol:: api::groups:: \
-			frozen_node_hide_no_message without_a_majority_a_request_says && \
+			failover:: partition:: leases:: cluster::groups::exclusive:: cluster::protocol:: api::groups:: \
+			api::adf::node_failure:: api::websocket::node_failure:: without_a_majority_a_request_says && \
 		$(CARGO) test --profile fast --package trellis-tests --test soak -- --nocapture --test-threads 1
 	@$(CARGO) test --profile fast --package trellis-node --test idle_hour
 	@export TRELLIS_LATENCY_BOUNDS=1; \

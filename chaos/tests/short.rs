@@ -44,12 +44,16 @@ fn invariants_hold_with_a_frozen_leader_and_a_killed_follower() {
     assert_passes("short-freeze");
 }
 
-#[test]
-fn invariants_hold_with_an_isolated_leader_behind_a_load_balancer() {
-    assert_passes("short-silence");
-}
+mod nightly {
+    use super::*;
 
-#[test]
-fn invariants_hold_with_a_killed_node_and_a_tube_moving_between_groups() {
-    assert_passes("short-groups");
+    #[test]
+    fn invariants_hold_with_an_isolated_leader_behind_a_load_balancer() {
+        assert_passes("short-silence");
+    }
+
+    #[test]
+    fn invariants_hold_with_a_killed_node_and_a_tube_moving_between_groups() {
+        assert_passes("short-groups");
+    }
 }

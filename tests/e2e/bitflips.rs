@@ -316,117 +316,121 @@ impl fmt::Display for BitFlip {
     }
 }
 
-#[test]
-fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
-    let count = rounds(2);
-    let requested_seed = std::env::var("TRELLIS_SEED")
-        .ok()
-        .and_then(|text| text.parse().ok());
-    let seed: u64 = requested_seed.unwrap_or_else(rand::random);
-    println!(
-        "TRELLIS_ROUNDS={count} TRELLIS_SEED={seed} sh tests/scripts/cargo.sh test -p trellis-tests --test bitflips -- --nocapture"
-    );
-    let mut random = StdRng::seed_from_u64(seed);
-    let started_at = Instant::now();
-    let filled = FilledCluster::new();
-    let (mut harmless, mut rebuilt) = (0, 0);
-    let (mut acknowledged, mut unknown, mut faults) = (0, 0, Vec::new());
-    for round in 0..count {
-        let victim = random.random_range(0..3_u16);
-        let others: Vec<_> = (0..3)
-            .filter(|node| *node != victim)
-            .map(|node| filled.cluster.address(node))
-            .collect();
-        let load = Load::start(&others, &format!("round-{round}"), 1, 1).expect("clients");
-        load.wait_for_puts(50);
+mod nightly {
+    use super::*;
 
-        filled.kill(victim);
-        let log_offset = filled.cluster.log().len();
-        let dir = filled.data_dir(victim);
-        let files = list_files(&dir);
-        let start = round % FILE_KINDS.len();
-        let (kind, path) = (0..FILE_KINDS.len())
-            .map(|step| FILE_KINDS[(start + step) % FILE_KINDS.len()])
-            .find_map(|(kind, matches)| {
-                let candidates: Vec<_> = files.iter().filter(|path| matches(path)).collect();
-                let path = candidates.get(random.random_range(0..candidates.len().max(1)))?;
-                Some((kind, dir.join(path)))
-            })
-            .expect("a file");
-        let flip = BitFlip::apply(&path, &mut random);
-        let flipped_at = Instant::now();
+    #[test]
+    fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
+        let count = rounds(2);
+        let requested_seed = std::env::var("TRELLIS_SEED")
+            .ok()
+            .and_then(|text| text.parse().ok());
+        let seed: u64 = requested_seed.unwrap_or_else(rand::random);
         println!(
-            "round {round}: node {victim}, {kind}: {flip} of {}",
-            path.display()
+            "TRELLIS_ROUNDS={count} TRELLIS_SEED={seed} sh tests/scripts/cargo.sh test -p trellis-tests --test bitflips -- --nocapture"
         );
+        let mut random = StdRng::seed_from_u64(seed);
+        let started_at = Instant::now();
+        let filled = FilledCluster::new();
+        let (mut harmless, mut rebuilt) = (0, 0);
+        let (mut acknowledged, mut unknown, mut faults) = (0, 0, Vec::new());
+        for round in 0..count {
+            let victim = random.random_range(0..3_u16);
+            let others: Vec<_> = (0..3)
+                .filter(|node| *node != victim)
+                .map(|node| filled.cluster.address(node))
+                .collect();
+            let load = Load::start(&others, &format!("round-{round}"), 1, 1).expect("clients");
+            load.wait_for_puts(50);
 
-        let failure = wait_until_within(
-            TIMEOUT,
-            "the node to detect the damage or serve intact jobs",
-            || {
-                if let Some(reason) = filled.failure_reason(victim, log_offset) {
-                    return Ok(Some(reason));
-                }
-                if !filled.is_ready(victim) {
-                    return Err(format!(
-                        "{:?}",
-                        status(filled.cluster.admin_address(victim))
-                    ));
-                }
-                // The node is serving, so it must either return every job intact or detect the
-                // damage when it reads one.
-                match filled.check_jobs(victim) {
-                    Ok(()) => Ok(None),
-                    Err(error) => Err(error.to_string()),
-                }
-            },
-        );
-        load.wait_for_puts(50);
-        let ledger = load.finish();
-        ledger.assert_no_error();
-        ledger.assert_each_delivered_once();
-        acknowledged += ledger.acknowledged.len();
-        unknown += ledger.unknown.len();
-        faults.push(json!({
+            filled.kill(victim);
+            let log_offset = filled.cluster.log().len();
+            let dir = filled.data_dir(victim);
+            let files = list_files(&dir);
+            let start = round % FILE_KINDS.len();
+            let (kind, path) = (0..FILE_KINDS.len())
+                .map(|step| FILE_KINDS[(start + step) % FILE_KINDS.len()])
+                .find_map(|(kind, matches)| {
+                    let candidates: Vec<_> = files.iter().filter(|path| matches(path)).collect();
+                    let path = candidates.get(random.random_range(0..candidates.len().max(1)))?;
+                    Some((kind, dir.join(path)))
+                })
+                .expect("a file");
+            let flip = BitFlip::apply(&path, &mut random);
+            let flipped_at = Instant::now();
+            println!(
+                "round {round}: node {victim}, {kind}: {flip} of {}",
+                path.display()
+            );
+
+            let failure = wait_until_within(
+                TIMEOUT,
+                "the node to detect the damage or serve intact jobs",
+                || {
+                    if let Some(reason) = filled.failure_reason(victim, log_offset) {
+                        return Ok(Some(reason));
+                    }
+                    if !filled.is_ready(victim) {
+                        return Err(format!(
+                            "{:?}",
+                            status(filled.cluster.admin_address(victim))
+                        ));
+                    }
+                    // The node is serving, so it must either return every job intact or detect the
+                    // damage when it reads one.
+                    match filled.check_jobs(victim) {
+                        Ok(()) => Ok(None),
+                        Err(error) => Err(error.to_string()),
+                    }
+                },
+            );
+            load.wait_for_puts(50);
+            let ledger = load.finish();
+            ledger.assert_no_error();
+            ledger.assert_each_delivered_once();
+            acknowledged += ledger.acknowledged.len();
+            unknown += ledger.unknown.len();
+            faults.push(json!({
             "fault": fault_number(kind), "kind": "bit-flips", "with": null, "seen": format!("{kind}: {flip}"),
             "nodes": [format!("node-{victim}")], "from": 0, "to": 0,
             "gap_ms": u64::try_from(ledger.longest_gap_since(flipped_at).as_millis()).unwrap_or(u64::MAX),
         }));
-        match failure {
-            None => {
-                harmless += 1;
-                println!("  harmless or repaired");
-                flip.undo();
-                filled.wait_until_healthy();
+            match failure {
+                None => {
+                    harmless += 1;
+                    println!("  harmless or repaired");
+                    flip.undo();
+                    filled.wait_until_healthy();
+                }
+                Some(reason) => {
+                    rebuilt += 1;
+                    println!("  quarantined: {reason}");
+                    let online =
+                        status(filled.cluster.admin_address(victim)).is_ok() && random.random();
+                    filled.rebuild(victim, online);
+                    filled.wait_until_healthy();
+                    let evidence = fs::read_dir(dir.join("evidence")).map(Iterator::count);
+                    assert!(evidence.is_ok_and(|count| count > 0), "no evidence is kept");
+                }
             }
-            Some(reason) => {
-                rebuilt += 1;
-                println!("  quarantined: {reason}");
-                let online =
-                    status(filled.cluster.admin_address(victim)).is_ok() && random.random();
-                filled.rebuild(victim, online);
-                filled.wait_until_healthy();
-                let evidence = fs::read_dir(dir.join("evidence")).map(Iterator::count);
-                assert!(evidence.is_ok_and(|count| count > 0), "no evidence is kept");
+            for node in 0..3 {
+                filled.wait_for_jobs(node);
             }
+            filled.take_snapshots();
         }
-        for node in 0..3 {
-            filled.wait_for_jobs(node);
-        }
-        filled.take_snapshots();
+        println!(
+            "{count} bits flipped: {harmless} harmless or repaired, {rebuilt} quarantined and rebuilt, none silently wrong"
+        );
+        let version = filled.trellis(&["--version"]).stdout;
+        record_result(&json!({
+            "instrument": "disks", "story": "bit-flips", "seed": seed,
+            "version": String::from_utf8_lossy(&version).trim(), "at": 0,
+            "seconds": started_at.elapsed().as_secs_f64(), "outage_seconds": 0.0,
+            "acknowledged": acknowledged, "unknown": unknown, "invariants": ["I1", "I2", "I11", "I19"],
+            "faults": faults, "verdict": "sound", "why": [], "kept": null,
+            "figures": {"bits_flipped": count, "harmless_or_repaired": harmless, "out_and_rebuilt": rebuilt},
+        }));
     }
-    println!(
-        "{count} bits flipped: {harmless} harmless or repaired, {rebuilt} quarantined and rebuilt, none silently wrong"
-    );
-    let version = filled.trellis(&["--version"]).stdout;
-    record_result(&json!({
-        "instrument": "disks", "story": "bit-flips", "seed": seed,
-        "version": String::from_utf8_lossy(&version).trim(), "at": 0,
-        "seconds": started_at.elapsed().as_secs_f64(), "outage_seconds": 0.0,
-        "acknowledged": acknowledged, "unknown": unknown, "invariants": ["I1", "I2", "I11", "I19"],
-        "faults": faults, "verdict": "sound", "why": [], "kept": null,
-        "figures": {"bits_flipped": count, "harmless_or_repaired": harmless, "out_and_rebuilt": rebuilt},
-    }));
 }
 
 /// Returns the fault number in `docs/internals/fault-report.md` of a bit flip in this kind of file.

@@ -256,100 +256,104 @@ fn only_listed_host_names_are_served_and_the_token_is_checked_first() {
     assert_eq!(status("other.example", &[PROXIED]), 401);
 }
 
-/// A token does not prove that a request comes from a trusted page, because a reverse proxy may add
-/// the token to every request of a signed-in browser.
-#[test]
-fn a_token_waives_the_check_of_the_host_but_not_of_the_page() {
-    let cluster = start_cluster(1);
-    let (_, bearer) = create_token(user(&cluster, 0), "admin:q");
-    let proxied = [PROXIED, ("Authorization", &bearer), ("Host", "ops.example")];
-    let pause = |page: (&str, &str)| {
-        let headers = [&proxied[..], &[page]].concat();
-        let response = user(&cluster, 0).request_raw("POST", "/queues/q/pause", &headers, "{}");
-        response.status
-    };
-    for foreign in [
-        ("Origin", "https://other.example"),
-        ("Origin", "null"),
-        ("Referer", "http://other.example/"),
-        ("Sec-Fetch-Site", "same-site"),
-    ] {
-        assert_eq!(pause(foreign), 403, "{foreign:?}");
-    }
-    let queue = user(&cluster, 0).expect_ok("GET", "/queues/q", Value::Null);
-    assert_eq!(queue["pause_left_s"], 0);
-    assert_eq!(pause(("Origin", "https://ops.example")), 204);
+mod smoke {
+    use super::*;
 
-    let handshake = format!(
-        "GET /v1/work HTTP/1.1\r\nHost: ops.example\r\nOrigin: https://other.example\r\n\
+    /// A token does not prove that a request comes from a trusted page, because a reverse proxy may
+    /// add the token to every request of a signed-in browser.
+    #[test]
+    fn a_token_waives_the_check_of_the_host_but_not_of_the_page() {
+        let cluster = start_cluster(1);
+        let (_, bearer) = create_token(user(&cluster, 0), "admin:q");
+        let proxied = [PROXIED, ("Authorization", &bearer), ("Host", "ops.example")];
+        let pause = |page: (&str, &str)| {
+            let headers = [&proxied[..], &[page]].concat();
+            let response = user(&cluster, 0).request_raw("POST", "/queues/q/pause", &headers, "{}");
+            response.status
+        };
+        for foreign in [
+            ("Origin", "https://other.example"),
+            ("Origin", "null"),
+            ("Referer", "http://other.example/"),
+            ("Sec-Fetch-Site", "same-site"),
+        ] {
+            assert_eq!(pause(foreign), 403, "{foreign:?}");
+        }
+        let queue = user(&cluster, 0).expect_ok("GET", "/queues/q", Value::Null);
+        assert_eq!(queue["pause_left_s"], 0);
+        assert_eq!(pause(("Origin", "https://ops.example")), 204);
+
+        let handshake = format!(
+            "GET /v1/work HTTP/1.1\r\nHost: ops.example\r\nOrigin: https://other.example\r\n\
          Via: proxy\r\nAuthorization: {bearer}\r\nConnection: close, Upgrade\r\n\
          Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
-    );
-    let response = exchange(&cluster, &handshake);
-    assert!(response.starts_with("HTTP/1.1 403"), "{response}");
-}
-
-/// This node accepts local requests without a token. Its own webhooks are local too, so it must
-/// recognize them by their headers and require a token for them.
-#[test]
-fn a_webhook_to_the_nodes_own_ports_has_only_the_permissions_of_its_token() {
-    let adf = format!("127.0.0.1:{}", free_port().expect("a port"));
-    let settings = [
-        ("TRELLIS_PUSH_ALLOW", "127.0.0.1/32"),
-        ("TRELLIS_ADF_LISTEN", &adf),
-    ];
-    let cluster = Cluster::builder().settings(&settings).start();
-    let cluster = cluster.expect("a node");
-    let (api, admin) = (cluster.api_address(0), cluster.admin_address(0));
-    let owner = user(&cluster, 0);
-    owner.expect_ok("PUT", "/queues/other", json!({}));
-    owner.expect_ok("POST", "/queues/other/messages", json!({"body": 1}));
-    let (_, bearer) = create_token(owner, "produce:other");
-    let (no_token, token) = (json!({}), json!({"Authorization": bearer}));
-    let sqs = json!({"X-Amz-Target": "AmazonSQS.PurgeQueue"});
-    let deliver = |queue: &str, url: &str, headers: &Value, body: Value| {
-        let consumer = json!({"kind": "url", "url": url, "headers": headers});
-        owner.expect_ok("PUT", queue, json!({}));
-        owner.expect_ok("PUT", &format!("{queue}/consumer"), consumer);
-        owner.expect_ok("POST", &format!("{queue}/messages"), json!({"body": body}));
-    };
-
-    let pause = format!("http://{api}/v1/queues/other/pause");
-    let clear = format!("http://{adf}/queue/clear?queue=other&requestid=1");
-    let refused = [
-        (&pause, &no_token, "HTTP 401"),
-        (&pause, &token, "HTTP 403"),
-        (&clear, &no_token, "HTTP 401"),
-        (&clear, &token, "HTTP 403"),
-        (
-            &format!("http://{api}/"),
-            &sqs,
-            "MissingAuthenticationToken",
-        ),
-        (&format!("http://{admin}/v1/drain"), &no_token, "HTTP 401"),
-        (
-            &format!("http://{admin}/v1/backup/kept"),
-            &no_token,
-            "HTTP 401",
-        ),
-    ];
-    for (number, (url, headers, expected)) in refused.into_iter().enumerate() {
-        let queue = format!("/queues/own-{number}");
-        deliver(&queue, url, headers, json!({}));
-        let error = wait_until("the webhook to fail", || {
-            let queue = owner.expect_ok("GET", &queue, Value::Null);
-            let error = queue["consumer"]["last_error"].as_str().map(str::to_owned);
-            error.ok_or(queue)
-        });
-        assert!(error.contains(expected), "{url}: {error}");
+        );
+        let response = exchange(&cluster, &handshake);
+        assert!(response.starts_with("HTTP/1.1 403"), "{response}");
     }
 
-    let send = format!("http://{api}/v1/queues/other/messages");
-    deliver("/queues/relay", &send, &token, json!({"body": 2}));
-    let other = wait_until("the permitted send", || {
-        let other = owner.expect_ok("GET", "/queues/other", Value::Null);
-        (other["ready"] == 2).then(|| other.clone()).ok_or(other)
-    });
-    assert_eq!(other["pause_left_s"], 0);
+    /// This node accepts local requests without a token. Its own webhooks are local too, so it must
+    /// recognize them by their headers and require a token for them.
+    #[test]
+    fn a_webhook_to_the_nodes_own_ports_has_only_the_permissions_of_its_token() {
+        let adf = format!("127.0.0.1:{}", free_port().expect("a port"));
+        let settings = [
+            ("TRELLIS_PUSH_ALLOW", "127.0.0.1/32"),
+            ("TRELLIS_ADF_LISTEN", &adf),
+        ];
+        let cluster = Cluster::builder().settings(&settings).start();
+        let cluster = cluster.expect("a node");
+        let (api, admin) = (cluster.api_address(0), cluster.admin_address(0));
+        let owner = user(&cluster, 0);
+        owner.expect_ok("PUT", "/queues/other", json!({}));
+        owner.expect_ok("POST", "/queues/other/messages", json!({"body": 1}));
+        let (_, bearer) = create_token(owner, "produce:other");
+        let (no_token, token) = (json!({}), json!({"Authorization": bearer}));
+        let sqs = json!({"X-Amz-Target": "AmazonSQS.PurgeQueue"});
+        let deliver = |queue: &str, url: &str, headers: &Value, body: Value| {
+            let consumer = json!({"kind": "url", "url": url, "headers": headers});
+            owner.expect_ok("PUT", queue, json!({}));
+            owner.expect_ok("PUT", &format!("{queue}/consumer"), consumer);
+            owner.expect_ok("POST", &format!("{queue}/messages"), json!({"body": body}));
+        };
+
+        let pause = format!("http://{api}/v1/queues/other/pause");
+        let clear = format!("http://{adf}/queue/clear?queue=other&requestid=1");
+        let refused = [
+            (&pause, &no_token, "HTTP 401"),
+            (&pause, &token, "HTTP 403"),
+            (&clear, &no_token, "HTTP 401"),
+            (&clear, &token, "HTTP 403"),
+            (
+                &format!("http://{api}/"),
+                &sqs,
+                "MissingAuthenticationToken",
+            ),
+            (&format!("http://{admin}/v1/drain"), &no_token, "HTTP 401"),
+            (
+                &format!("http://{admin}/v1/backup/kept"),
+                &no_token,
+                "HTTP 401",
+            ),
+        ];
+        for (number, (url, headers, expected)) in refused.into_iter().enumerate() {
+            let queue = format!("/queues/own-{number}");
+            deliver(&queue, url, headers, json!({}));
+            let error = wait_until("the webhook to fail", || {
+                let queue = owner.expect_ok("GET", &queue, Value::Null);
+                let error = queue["consumer"]["last_error"].as_str().map(str::to_owned);
+                error.ok_or(queue)
+            });
+            assert!(error.contains(expected), "{url}: {error}");
+        }
+
+        let send = format!("http://{api}/v1/queues/other/messages");
+        deliver("/queues/relay", &send, &token, json!({"body": 2}));
+        let other = wait_until("the permitted send", || {
+            let other = owner.expect_ok("GET", "/queues/other", Value::Null);
+            (other["ready"] == 2).then(|| other.clone()).ok_or(other)
+        });
+        assert_eq!(other["pause_left_s"], 0);
+    }
 }

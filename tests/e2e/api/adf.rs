@@ -199,65 +199,69 @@ impl Client<'_> {
     }
 }
 
-#[test]
-fn each_action_works_in_both_encodings_and_over_both_transports() {
-    let nodes = start_nodes(3, Timers::Tolerant);
-    let clients = [
-        (
-            "/json/socket",
-            Client::Socket(Box::new(Socket::open(
-                adf_address(&nodes, 0),
-                FrameFormat::Json,
-            ))),
-        ),
-        (
-            "/bin/socket",
-            Client::Socket(Box::new(Socket::open(
-                adf_address(&nodes, 1),
-                FrameFormat::Binary,
-            ))),
-        ),
-        ("/json/http", Client::Http(&nodes, FrameFormat::Json, 0)),
-        ("/bin/http", Client::Http(&nodes, FrameFormat::Binary, 0)),
-    ];
-    for (queue, mut adf) in clients {
-        adf.expect_error("pull", "0", queue);
-        adf.expect_ok("createqueue", "1", queue, "");
-        adf.expect_error("createqueue", "1", queue);
-        let middle = adf.expect_ok("rpush", "2", queue, "b").message;
-        adf.expect_ok("rpush", "3", queue, "c");
-        let first = adf.expect_ok("lpush", "4", queue, "a").message;
-        assert_ne!(first, middle);
-        assert_eq!(adf.expect_ok("count", "5", queue, "").count, Some(3));
+mod smoke {
+    use super::*;
 
-        let reply = adf.expect_ok("pull", "p", queue, "");
-        assert_eq!(reply.message, first);
-        assert_eq!(body_and_duplications(reply), ("a".to_owned(), 0));
-        adf.expect_error("pull", "p", queue);
-        adf.expect_error("delete", "q", queue);
-        adf.expect_ok("rcancel", "p", queue, "");
-        adf.expect_error("rcancel", "p", queue);
-        // A request ID can be reused once its message has been returned.
-        assert_eq!(
-            body_and_duplications(adf.expect_ok("pull", "p", queue, "")),
-            ("b".to_owned(), 0)
-        );
-        adf.expect_ok("lcancel", "p", queue, "");
-        for (body, returned) in [("b", 1), ("c", 0), ("a", 1)] {
-            let message = body_and_duplications(adf.expect_ok("pull", "p", queue, ""));
-            assert_eq!(message, (body.to_owned(), returned), "{queue}");
-            adf.expect_ok("delete", "p", queue, "");
-            adf.expect_error("delete", "p", queue);
+    #[test]
+    fn each_action_works_in_both_encodings_and_over_both_transports() {
+        let nodes = start_nodes(3, Timers::Tolerant);
+        let clients = [
+            (
+                "/json/socket",
+                Client::Socket(Box::new(Socket::open(
+                    adf_address(&nodes, 0),
+                    FrameFormat::Json,
+                ))),
+            ),
+            (
+                "/bin/socket",
+                Client::Socket(Box::new(Socket::open(
+                    adf_address(&nodes, 1),
+                    FrameFormat::Binary,
+                ))),
+            ),
+            ("/json/http", Client::Http(&nodes, FrameFormat::Json, 0)),
+            ("/bin/http", Client::Http(&nodes, FrameFormat::Binary, 0)),
+        ];
+        for (queue, mut adf) in clients {
+            adf.expect_error("pull", "0", queue);
+            adf.expect_ok("createqueue", "1", queue, "");
+            adf.expect_error("createqueue", "1", queue);
+            let middle = adf.expect_ok("rpush", "2", queue, "b").message;
+            adf.expect_ok("rpush", "3", queue, "c");
+            let first = adf.expect_ok("lpush", "4", queue, "a").message;
+            assert_ne!(first, middle);
+            assert_eq!(adf.expect_ok("count", "5", queue, "").count, Some(3));
+
+            let reply = adf.expect_ok("pull", "p", queue, "");
+            assert_eq!(reply.message, first);
+            assert_eq!(body_and_duplications(reply), ("a".to_owned(), 0));
+            adf.expect_error("pull", "p", queue);
+            adf.expect_error("delete", "q", queue);
+            adf.expect_ok("rcancel", "p", queue, "");
+            adf.expect_error("rcancel", "p", queue);
+            // A request ID can be reused once its message has been returned.
+            assert_eq!(
+                body_and_duplications(adf.expect_ok("pull", "p", queue, "")),
+                ("b".to_owned(), 0)
+            );
+            adf.expect_ok("lcancel", "p", queue, "");
+            for (body, returned) in [("b", 1), ("c", 0), ("a", 1)] {
+                let message = body_and_duplications(adf.expect_ok("pull", "p", queue, ""));
+                assert_eq!(message, (body.to_owned(), returned), "{queue}");
+                adf.expect_ok("delete", "p", queue, "");
+                adf.expect_error("delete", "p", queue);
+            }
+
+            adf.expect_ok("rpush", "6", queue, "x");
+            adf.expect_ok("rpush", "7", queue, "y");
+            assert_eq!(adf.expect_ok("clear", "8", queue, "").count, Some(2));
+            assert_eq!(adf.expect_ok("count", "9", queue, "").count, Some(0));
+            adf.expect_ok("rpush", "10", queue, "z");
+            adf.expect_ok("deletequeue", "11", queue, "");
+            adf.expect_error("count", "12", queue);
+            adf.expect_error("count", "13", "no such queue".replace(' ', "-").as_str());
         }
-
-        adf.expect_ok("rpush", "6", queue, "x");
-        adf.expect_ok("rpush", "7", queue, "y");
-        assert_eq!(adf.expect_ok("clear", "8", queue, "").count, Some(2));
-        assert_eq!(adf.expect_ok("count", "9", queue, "").count, Some(0));
-        adf.expect_ok("rpush", "10", queue, "z");
-        adf.expect_ok("deletequeue", "11", queue, "");
-        adf.expect_error("count", "12", queue);
-        adf.expect_error("count", "13", "no such queue".replace(' ', "-").as_str());
     }
 }
 
@@ -347,32 +351,36 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     }
 }
 
-#[test]
-fn the_pulls_of_a_frozen_node_hide_no_message() {
-    let nodes = start_nodes(3, Timers::Production);
-    let (leader, frozen) = (nodes.leader(), (nodes.leader() + 1) % 3);
-    let mut healthy = Socket::open(adf_address(&nodes, leader), FrameFormat::Json);
-    healthy.request("createqueue", "c", "q", "");
-    let address = adf_address(&nodes, frozen);
-    let mut over_socket = Socket::open(address, FrameFormat::Json);
-    over_socket.send_request("pull", "socket", "q", "");
-    let mut over_http = TcpStream::connect(address).expect("the server is listening");
-    let path = "/queue/pull.json?queue=q&requestid=http";
-    write!(over_http, "GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").expect("a request");
-    wait_until("both pulls", || {
-        let waiting = stats(nodes.address(leader)).expect("stats")["current-waiting"].clone();
-        (waiting == "2").then_some(()).ok_or(waiting)
-    });
+mod node_failure {
+    use super::*;
 
-    nodes.signal(frozen, Signal::STOP);
-    let frozen_at = Instant::now();
-    for body in ["a", "b"] {
-        assert_eq!(healthy.request("rpush", "r", "q", body).result, "ok");
+    #[test]
+    fn the_pulls_of_a_frozen_node_hide_no_message() {
+        let nodes = start_nodes(3, Timers::Production);
+        let (leader, frozen) = (nodes.leader(), (nodes.leader() + 1) % 3);
+        let mut healthy = Socket::open(adf_address(&nodes, leader), FrameFormat::Json);
+        healthy.request("createqueue", "c", "q", "");
+        let address = adf_address(&nodes, frozen);
+        let mut over_socket = Socket::open(address, FrameFormat::Json);
+        over_socket.send_request("pull", "socket", "q", "");
+        let mut over_http = TcpStream::connect(address).expect("the server is listening");
+        let path = "/queue/pull.json?queue=q&requestid=http";
+        write!(over_http, "GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").expect("a request");
+        wait_until("both pulls", || {
+            let waiting = stats(nodes.address(leader)).expect("stats")["current-waiting"].clone();
+            (waiting == "2").then_some(()).ok_or(waiting)
+        });
+
+        nodes.signal(frozen, Signal::STOP);
+        let frozen_at = Instant::now();
+        for body in ["a", "b"] {
+            assert_eq!(healthy.request("rpush", "r", "q", body).result, "ok");
+        }
+        let mut bodies = ["1", "2"].map(|id| healthy.pull(id, "q").0);
+        assert_latency_below(frozen_at.elapsed(), Duration::from_secs(15));
+        bodies.sort();
+        assert_eq!(bodies, ["a", "b"]);
     }
-    let mut bodies = ["1", "2"].map(|id| healthy.pull(id, "q").0);
-    assert_latency_below(frozen_at.elapsed(), Duration::from_secs(15));
-    bodies.sort();
-    assert_eq!(bodies, ["a", "b"]);
 }
 
 #[test]

@@ -91,141 +91,145 @@ fn verify_signature(secret: &str, delivery: &Delivery) {
     assert!(verified.is_ok(), "{verified:?}: {delivery:?}");
 }
 
-#[test]
-fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_dies() {
-    let (messages, seed) = (env_or("TRELLIS_MESSAGES", 300), env_or("TRELLIS_SEED", 1));
-    println!("TRELLIS_MESSAGES={messages} TRELLIS_SEED={seed}");
-    let cluster = Cluster::builder()
-        .timers(Timers::Production)
-        .nodes(3)
-        .settings(ALLOW_LOOPBACK)
-        .start()
-        .expect("a cluster");
-    let roles = Roles::discover(&cluster);
-    let (leader, follower) = (roles.leader, roles.followers[0]);
+mod smoke {
+    use super::*;
 
-    let random = Mutex::new(StdRng::seed_from_u64(seed as u64));
-    let receiver = Receiver::start(move |_| {
-        let roll = random
-            .lock()
-            .expect("the lock is not poisoned")
-            .random_range(0..100);
-        match roll {
-            0..5 => Reaction::Respond(500, ""),
-            5..8 => Reaction::Respond(302, "location: http://127.0.0.1:1/\r\n"),
-            8..11 => Reaction::Close,
-            11..12 => Reaction::Hang(Duration::from_secs(3)),
-            _ => Reaction::Respond(204, ""),
-        }
-    });
-    let unlimited_retries = json!({"max_retries": null, "retry_delay_s": 1, "retry_delay_max_s": 1, "processing_timeout_s": 1});
-    expect_ok(
-        &cluster,
-        follower,
-        "PUT",
-        "/v1/queues/hooks",
-        &unlimited_retries,
-    );
-    let consumer = json!({"kind": "url", "url": receiver.url(), "concurrency": 100});
-    let created = expect_ok(
-        &cluster,
-        follower,
-        "PUT",
-        "/v1/queues/hooks/consumer",
-        &consumer,
-    );
-    let secret = created["secret"].as_str().expect("a secret").to_owned();
+    #[test]
+    fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_dies() {
+        let (messages, seed) = (env_or("TRELLIS_MESSAGES", 300), env_or("TRELLIS_SEED", 1));
+        println!("TRELLIS_MESSAGES={messages} TRELLIS_SEED={seed}");
+        let cluster = Cluster::builder()
+            .timers(Timers::Production)
+            .nodes(3)
+            .settings(ALLOW_LOOPBACK)
+            .start()
+            .expect("a cluster");
+        let roles = Roles::discover(&cluster);
+        let (leader, follower) = (roles.leader, roles.followers[0]);
 
-    send(&cluster, follower, "hooks", messages);
-    wait_until("the first deliveries", || {
-        let received = receiver.deliveries().len();
-        (received > messages / 10).then_some(()).ok_or(received)
-    });
-    cluster.kill(leader).expect("the node was running");
-    let started_at = Instant::now();
-    let counts = loop {
-        let counts = totals(&cluster, follower, "hooks");
-        if counts["done"] == messages {
-            break counts;
-        }
-        let limit = Duration::from_secs(60 + messages as u64 / 50);
-        assert!(
-            started_at.elapsed() < limit,
-            "some messages were not delivered: {counts}"
+        let random = Mutex::new(StdRng::seed_from_u64(seed as u64));
+        let receiver = Receiver::start(move |_| {
+            let roll = random
+                .lock()
+                .expect("the lock is not poisoned")
+                .random_range(0..100);
+            match roll {
+                0..5 => Reaction::Respond(500, ""),
+                5..8 => Reaction::Respond(302, "location: http://127.0.0.1:1/\r\n"),
+                8..11 => Reaction::Close,
+                11..12 => Reaction::Hang(Duration::from_secs(3)),
+                _ => Reaction::Respond(204, ""),
+            }
+        });
+        let unlimited_retries = json!({"max_retries": null, "retry_delay_s": 1, "retry_delay_max_s": 1, "processing_timeout_s": 1});
+        expect_ok(
+            &cluster,
+            follower,
+            "PUT",
+            "/v1/queues/hooks",
+            &unlimited_retries,
         );
-        thread::sleep(Duration::from_millis(50));
-    };
-    let received = receiver.deliveries();
-    println!(
-        "{messages} messages in {} deliveries, {:?}",
-        received.len(),
-        started_at.elapsed()
-    );
-
-    let mut attempts: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
-    for delivery in &received {
-        verify_signature(&secret, delivery);
-        let attempt = delivery.header("queue-attempt").parse().expect("a number");
-        attempts
-            .entry(delivery.header("webhook-id"))
-            .or_default()
-            .push(attempt);
-    }
-    assert_eq!(attempts.len(), messages, "each message has one ID");
-    for (id, mut attempts) in attempts {
-        let count = attempts.len();
-        attempts.sort_unstable();
-        attempts.dedup();
-        assert_eq!(
-            attempts.len(),
-            count,
-            "{id}: each delivery is another attempt"
+        let consumer = json!({"kind": "url", "url": receiver.url(), "concurrency": 100});
+        let created = expect_ok(
+            &cluster,
+            follower,
+            "PUT",
+            "/v1/queues/hooks/consumer",
+            &consumer,
         );
-    }
-    // The receiver's errors cause some failures, but there must be fewer of them than messages.
-    let failed = counts["failed"].as_u64().expect("a number") as usize;
-    assert!(failed < messages, "{counts}");
+        let secret = created["secret"].as_str().expect("a secret").to_owned();
 
-    // `queue-retry: no` dead-letters a message with the receiver's error text, and a 410 response
-    // stops the webhook.
-    let rejecting = Receiver::start(|delivery| match &delivery.body[..] {
-        b"0" => Reaction::Respond(422, "queue-retry: no\r\n"),
-        _ => Reaction::Respond(410, ""),
-    });
-    expect_ok(
-        &cluster,
-        follower,
-        "PUT",
-        "/v1/queues/no",
-        &json!({"exhausted": "bury"}),
-    );
-    let consumer = json!({"kind": "url", "url": rejecting.url(), "concurrency": 1});
-    expect_ok(
-        &cluster,
-        follower,
-        "PUT",
-        "/v1/queues/no/consumer",
-        &consumer,
-    );
-    send(&cluster, follower, "no", 2);
-    let stopped = wait_until("deliveries to stop", || {
-        let queue = expect_ok(&cluster, follower, "GET", "/v1/queues/no", &Value::Null);
-        if queue["consumer"]["stopped"].is_string() {
-            Ok(queue)
-        } else {
-            Err(queue)
+        send(&cluster, follower, "hooks", messages);
+        wait_until("the first deliveries", || {
+            let received = receiver.deliveries().len();
+            (received > messages / 10).then_some(()).ok_or(received)
+        });
+        cluster.kill(leader).expect("the node was running");
+        let started_at = Instant::now();
+        let counts = loop {
+            let counts = totals(&cluster, follower, "hooks");
+            if counts["done"] == messages {
+                break counts;
+            }
+            let limit = Duration::from_secs(60 + messages as u64 / 50);
+            assert!(
+                started_at.elapsed() < limit,
+                "some messages were not delivered: {counts}"
+            );
+            thread::sleep(Duration::from_millis(50));
+        };
+        let received = receiver.deliveries();
+        println!(
+            "{messages} messages in {} deliveries, {:?}",
+            received.len(),
+            started_at.elapsed()
+        );
+
+        let mut attempts: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+        for delivery in &received {
+            verify_signature(&secret, delivery);
+            let attempt = delivery.header("queue-attempt").parse().expect("a number");
+            attempts
+                .entry(delivery.header("webhook-id"))
+                .or_default()
+                .push(attempt);
         }
-    });
-    assert_eq!(stopped["buried"], 1, "{stopped}");
-    let dead = expect_ok(
-        &cluster,
-        follower,
-        "GET",
-        "/v1/queues/no/dead-letters",
-        &Value::Null,
-    );
-    let error = dead["messages"][0]["error"].as_str().expect("an error");
-    assert_eq!(error, "HTTP 422: response from the receiver");
+        assert_eq!(attempts.len(), messages, "each message has one ID");
+        for (id, mut attempts) in attempts {
+            let count = attempts.len();
+            attempts.sort_unstable();
+            attempts.dedup();
+            assert_eq!(
+                attempts.len(),
+                count,
+                "{id}: each delivery is another attempt"
+            );
+        }
+        // The receiver's errors cause some failures, but there must be fewer of them than messages.
+        let failed = counts["failed"].as_u64().expect("a number") as usize;
+        assert!(failed < messages, "{counts}");
+
+        // `queue-retry: no` dead-letters a message with the receiver's error text, and a 410
+        // response stops the webhook.
+        let rejecting = Receiver::start(|delivery| match &delivery.body[..] {
+            b"0" => Reaction::Respond(422, "queue-retry: no\r\n"),
+            _ => Reaction::Respond(410, ""),
+        });
+        expect_ok(
+            &cluster,
+            follower,
+            "PUT",
+            "/v1/queues/no",
+            &json!({"exhausted": "bury"}),
+        );
+        let consumer = json!({"kind": "url", "url": rejecting.url(), "concurrency": 1});
+        expect_ok(
+            &cluster,
+            follower,
+            "PUT",
+            "/v1/queues/no/consumer",
+            &consumer,
+        );
+        send(&cluster, follower, "no", 2);
+        let stopped = wait_until("deliveries to stop", || {
+            let queue = expect_ok(&cluster, follower, "GET", "/v1/queues/no", &Value::Null);
+            if queue["consumer"]["stopped"].is_string() {
+                Ok(queue)
+            } else {
+                Err(queue)
+            }
+        });
+        assert_eq!(stopped["buried"], 1, "{stopped}");
+        let dead = expect_ok(
+            &cluster,
+            follower,
+            "GET",
+            "/v1/queues/no/dead-letters",
+            &Value::Null,
+        );
+        let error = dead["messages"][0]["error"].as_str().expect("an error");
+        assert_eq!(error, "HTTP 422: response from the receiver");
+    }
 }
 
 #[test]
@@ -465,111 +469,115 @@ fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
     });
 }
 
-/// Forty one-time schedules are due in the second in which the leader is killed.
-#[test]
-fn a_schedule_sends_once_although_the_leader_dies_when_it_is_due() {
-    let cluster = Cluster::builder()
-        .timers(Timers::Production)
-        .nodes(3)
-        .start()
-        .expect("a cluster");
-    let roles = Roles::discover(&cluster);
-    let (leader, follower) = (roles.leader, roles.followers[0]);
-    expect_ok(&cluster, follower, "PUT", "/v1/queues/reports", &json!({}));
+mod node_failure {
+    use super::*;
 
-    let bad = json!({"cron": "0 9 31 2 *", "queue": "reports"});
-    let (status, result) = request(&cluster, follower, "PUT", "/v1/schedules/never", &bad);
-    assert_eq!(
-        (status, &result["code"]),
-        (422, &json!("bad_schedule")),
-        "{result}"
-    );
-    let daily = json!({"cron": "30 2 * * *", "zone": "Europe/Berlin", "queue": "reports", "body": {"n": 1}});
-    let dry_run = expect_ok(
-        &cluster,
-        follower,
-        "PUT",
-        "/v1/schedules/daily?dry_run=true",
-        &daily,
-    );
-    assert_eq!(
-        dry_run["next"].as_array().map(Vec::len),
-        Some(5),
-        "{dry_run}"
-    );
-    let (status, _) = request(
-        &cluster,
-        follower,
-        "GET",
-        "/v1/schedules/daily",
-        &Value::Null,
-    );
-    assert_eq!(status, 404, "a dry run stores nothing");
+    /// Forty one-time schedules are due in the second in which the leader is killed.
+    #[test]
+    fn a_schedule_sends_once_although_the_leader_dies_when_it_is_due() {
+        let cluster = Cluster::builder()
+            .timers(Timers::Production)
+            .nodes(3)
+            .start()
+            .expect("a cluster");
+        let roles = Roles::discover(&cluster);
+        let (leader, follower) = (roles.leader, roles.followers[0]);
+        expect_ok(&cluster, follower, "PUT", "/v1/queues/reports", &json!({}));
 
-    let count = 40;
-    // Measure how long it takes to create a schedule, and choose a due time by which all of them
-    // exist, even on a slow machine.
-    let started_at = Instant::now();
-    for _ in 0..count / 4 {
-        expect_ok(&cluster, follower, "PUT", "/v1/schedules/daily", &daily);
-    }
-    let due = Timestamp::now() + 10 * started_at.elapsed() + Duration::from_secs(10);
-    let due = Timestamp::from_second(due.as_second()).expect("a second");
-    expect_ok(
-        &cluster,
-        follower,
-        "DELETE",
-        "/v1/schedules/daily",
-        &Value::Null,
-    );
-    let at = due.to_string();
-    for number in 0..count {
-        let once = json!({"at": at, "queue": "reports", "body": number});
-        expect_ok(
+        let bad = json!({"cron": "0 9 31 2 *", "queue": "reports"});
+        let (status, result) = request(&cluster, follower, "PUT", "/v1/schedules/never", &bad);
+        assert_eq!(
+            (status, &result["code"]),
+            (422, &json!("bad_schedule")),
+            "{result}"
+        );
+        let daily = json!({"cron": "30 2 * * *", "zone": "Europe/Berlin", "queue": "reports", "body": {"n": 1}});
+        let dry_run = expect_ok(
             &cluster,
             follower,
             "PUT",
-            &format!("/v1/schedules/once-{number}"),
-            &once,
+            "/v1/schedules/daily?dry_run=true",
+            &daily,
+        );
+        assert_eq!(
+            dry_run["next"].as_array().map(Vec::len),
+            Some(5),
+            "{dry_run}"
+        );
+        let (status, _) = request(
+            &cluster,
+            follower,
+            "GET",
+            "/v1/schedules/daily",
+            &Value::Null,
+        );
+        assert_eq!(status, 404, "a dry run stores nothing");
+
+        let count = 40;
+        // Measure how long it takes to create a schedule, and choose a due time by which all of
+        // them exist, even on a slow machine.
+        let started_at = Instant::now();
+        for _ in 0..count / 4 {
+            expect_ok(&cluster, follower, "PUT", "/v1/schedules/daily", &daily);
+        }
+        let due = Timestamp::now() + 10 * started_at.elapsed() + Duration::from_secs(10);
+        let due = Timestamp::from_second(due.as_second()).expect("a second");
+        expect_ok(
+            &cluster,
+            follower,
+            "DELETE",
+            "/v1/schedules/daily",
+            &Value::Null,
+        );
+        let at = due.to_string();
+        for number in 0..count {
+            let once = json!({"at": at, "queue": "reports", "body": number});
+            expect_ok(
+                &cluster,
+                follower,
+                "PUT",
+                &format!("/v1/schedules/once-{number}"),
+                &once,
+            );
+        }
+        // Sleep until the schedules are due.
+        thread::sleep(
+            due.duration_since(Timestamp::now())
+                .try_into()
+                .unwrap_or_default(),
+        );
+        cluster.kill(leader).expect("the node was running");
+        wait_until("all messages", || {
+            let counts = totals(&cluster, follower, "reports");
+            (counts["sent"] == count).then_some(()).ok_or(counts)
+        });
+        let listed = expect_ok(&cluster, follower, "GET", "/v1/schedules", &Value::Null);
+        let schedules = listed["schedules"].as_array().expect("schedules");
+        assert!(
+            schedules
+                .iter()
+                .all(|schedule| schedule["last_status"] == "sent" && schedule["next"] == json!([]))
+        );
+        let pulled = expect_ok(
+            &cluster,
+            follower,
+            "POST",
+            "/v1/queues/reports/pull",
+            &json!({"max": 100}),
+        );
+        let mut bodies: Vec<_> = pulled["messages"]
+            .as_array()
+            .expect("messages")
+            .iter()
+            .map(|message| message["body"].as_u64().expect("a number"))
+            .collect();
+        bodies.sort_unstable();
+        assert_eq!(
+            bodies,
+            (0..count).collect::<Vec<u64>>(),
+            "each message arrives once"
         );
     }
-    // Sleep until the schedules are due.
-    thread::sleep(
-        due.duration_since(Timestamp::now())
-            .try_into()
-            .unwrap_or_default(),
-    );
-    cluster.kill(leader).expect("the node was running");
-    wait_until("all messages", || {
-        let counts = totals(&cluster, follower, "reports");
-        (counts["sent"] == count).then_some(()).ok_or(counts)
-    });
-    let listed = expect_ok(&cluster, follower, "GET", "/v1/schedules", &Value::Null);
-    let schedules = listed["schedules"].as_array().expect("schedules");
-    assert!(
-        schedules
-            .iter()
-            .all(|schedule| schedule["last_status"] == "sent" && schedule["next"] == json!([]))
-    );
-    let pulled = expect_ok(
-        &cluster,
-        follower,
-        "POST",
-        "/v1/queues/reports/pull",
-        &json!({"max": 100}),
-    );
-    let mut bodies: Vec<_> = pulled["messages"]
-        .as_array()
-        .expect("messages")
-        .iter()
-        .map(|message| message["body"].as_u64().expect("a number"))
-        .collect();
-    bodies.sort_unstable();
-    assert_eq!(
-        bodies,
-        (0..count).collect::<Vec<u64>>(),
-        "each message arrives once"
-    );
 }
 
 /// A restore drill must not send webhooks to production receivers.

@@ -321,39 +321,43 @@ fn a_worker_finishes_a_batch_of_another_group_while_its_node_stops() {
     assert_eq!(totals(&cluster, "q"), [1, 0]);
 }
 
-/// The frozen node serves one subscription itself, and relays the other to the second group.
-#[test]
-fn the_workers_of_a_frozen_node_hide_no_message() {
-    let cluster = Cluster::builder()
-        .timers(Timers::Production)
-        .groups(2)
-        .nodes(3)
-        .start();
-    let cluster = cluster.expect("two groups");
-    let rule = r#"{"pattern":"far","groups":[1]}"#;
-    let admin = cluster.admin_address(0);
-    let placed = http_request_with_headers(admin, "POST", "/v1/routing", &[], rule, TIMEOUT);
-    assert_eq!(placed.expect("a response").status, 200);
-    let queues = ["near", "far"];
-    let subscriptions = queues.map(|queue| json!({"queue": queue, "max_batch_size": 1}));
-    for queue in queues {
-        let settings = json!({"max_retries": 0, "processing_timeout_s": 3_600});
-        expect_ok(&cluster, 0, "PUT", &format!("/queues/{queue}"), settings);
-    }
-    let _frozen = Worker::subscribe(&cluster, 2, &subscriptions);
-    for queue in queues {
-        wait_until("the subscription", || {
-            let shown = expect_ok(&cluster, 0, "GET", &format!("/queues/{queue}"), Value::Null);
-            (shown["waiting"] == 1).then_some(()).ok_or(shown)
-        });
-    }
+mod node_failure {
+    use super::*;
 
-    cluster.freeze(2).expect("the node runs");
-    let frozen_at = Instant::now();
-    queues.iter().for_each(|queue| send(&cluster, queue, 0..1));
-    let mut healthy = Worker::subscribe(&cluster, 0, &subscriptions);
-    assert_ne!(healthy.next_batch().1, healthy.next_batch().1);
-    assert_latency_below(frozen_at.elapsed(), Duration::from_secs(15));
+    /// The frozen node serves one subscription itself, and relays the other to the second group.
+    #[test]
+    fn the_workers_of_a_frozen_node_hide_no_message() {
+        let cluster = Cluster::builder()
+            .timers(Timers::Production)
+            .groups(2)
+            .nodes(3)
+            .start();
+        let cluster = cluster.expect("two groups");
+        let rule = r#"{"pattern":"far","groups":[1]}"#;
+        let admin = cluster.admin_address(0);
+        let placed = http_request_with_headers(admin, "POST", "/v1/routing", &[], rule, TIMEOUT);
+        assert_eq!(placed.expect("a response").status, 200);
+        let queues = ["near", "far"];
+        let subscriptions = queues.map(|queue| json!({"queue": queue, "max_batch_size": 1}));
+        for queue in queues {
+            let settings = json!({"max_retries": 0, "processing_timeout_s": 3_600});
+            expect_ok(&cluster, 0, "PUT", &format!("/queues/{queue}"), settings);
+        }
+        let _frozen = Worker::subscribe(&cluster, 2, &subscriptions);
+        for queue in queues {
+            wait_until("the subscription", || {
+                let shown = expect_ok(&cluster, 0, "GET", &format!("/queues/{queue}"), Value::Null);
+                (shown["waiting"] == 1).then_some(()).ok_or(shown)
+            });
+        }
+
+        cluster.freeze(2).expect("the node runs");
+        let frozen_at = Instant::now();
+        queues.iter().for_each(|queue| send(&cluster, queue, 0..1));
+        let mut healthy = Worker::subscribe(&cluster, 0, &subscriptions);
+        assert_ne!(healthy.next_batch().1, healthy.next_batch().1);
+        assert_latency_below(frozen_at.elapsed(), Duration::from_secs(15));
+    }
 }
 
 #[test]
@@ -386,23 +390,27 @@ fn a_worker_needs_permission_for_each_queue_and_loses_access_with_its_token() {
     assert_eq!(after_revocation["in_flight"], 0);
 }
 
-#[test]
-fn a_batch_is_delivered_as_soon_as_it_cannot_grow() {
-    let cluster = start_cluster(1, &[]);
-    for (queue, concurrency, size) in [("full", 100, 5), ("limited", 3, 3)] {
-        // A batch that waited for `max_batch_wait_ms` would exceed the socket's read timeout.
-        let settings = json!({"concurrency": concurrency, "processing_timeout_s": 600});
-        expect_ok(&cluster, 0, "PUT", &format!("/queues/{queue}"), settings);
-        send(&cluster, queue, 0..1);
-        let subscription =
-            json!({"queue": queue, "max_batch_size": 5, "max_batch_wait_ms": 60_000});
-        let mut worker = Worker::subscribe(&cluster, 0, &[subscription]);
-        wait_until("the first message", || {
-            let shown = expect_ok(&cluster, 0, "GET", &format!("/queues/{queue}"), Value::Null);
-            (shown["in_flight"] == 1).then_some(()).ok_or(shown)
-        });
-        send(&cluster, queue, 1..20);
-        assert_eq!(worker.next_batch().2.len(), size);
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_batch_is_delivered_as_soon_as_it_cannot_grow() {
+        let cluster = start_cluster(1, &[]);
+        for (queue, concurrency, size) in [("full", 100, 5), ("limited", 3, 3)] {
+            // A batch that waited for `max_batch_wait_ms` would exceed the socket's read timeout.
+            let settings = json!({"concurrency": concurrency, "processing_timeout_s": 600});
+            expect_ok(&cluster, 0, "PUT", &format!("/queues/{queue}"), settings);
+            send(&cluster, queue, 0..1);
+            let subscription =
+                json!({"queue": queue, "max_batch_size": 5, "max_batch_wait_ms": 60_000});
+            let mut worker = Worker::subscribe(&cluster, 0, &[subscription]);
+            wait_until("the first message", || {
+                let shown = expect_ok(&cluster, 0, "GET", &format!("/queues/{queue}"), Value::Null);
+                (shown["in_flight"] == 1).then_some(()).ok_or(shown)
+            });
+            send(&cluster, queue, 1..20);
+            assert_eq!(worker.next_batch().2.len(), size);
+        }
     }
 }
 

@@ -136,29 +136,58 @@ fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
     assert_exact(batch);
 }
 
-#[test]
-fn release_ce5ddb2_serves_send_and_worker() {
-    check_send_and_worker(Release::V0_6);
+mod release_fbe9db4 {
+    use super::*;
+
+    #[test]
+    fn serves_send_and_worker() {
+        check_send_and_worker(Release::V0_7);
+    }
 }
 
-#[test]
-fn release_0a92129_serves_send_and_worker() {
-    check_send_and_worker(Release::V0_5);
+mod release_ce5ddb2 {
+    use super::*;
+
+    #[test]
+    fn serves_send_and_worker() {
+        check_send_and_worker(Release::V0_6);
+    }
 }
 
-#[test]
-fn release_7a32837_serves_send_and_worker() {
-    check_send_and_worker(Release::V0_4);
+mod release_0a92129 {
+    use super::*;
+
+    #[test]
+    fn serves_send_and_worker() {
+        check_send_and_worker(Release::V0_5);
+    }
 }
 
-#[test]
-fn release_fdfd316_serves_send_and_worker() {
-    check_send_and_worker(Release::V0_3);
+mod release_7a32837 {
+    use super::*;
+
+    #[test]
+    fn serves_send_and_worker() {
+        check_send_and_worker(Release::V0_4);
+    }
 }
 
-#[test]
-fn release_1a58b01_serves_send_and_worker() {
-    check_send_and_worker(Release::V0_2);
+mod release_fdfd316 {
+    use super::*;
+
+    #[test]
+    fn serves_send_and_worker() {
+        check_send_and_worker(Release::V0_3);
+    }
+}
+
+mod release_1a58b01 {
+    use super::*;
+
+    #[test]
+    fn serves_send_and_worker() {
+        check_send_and_worker(Release::V0_2);
+    }
 }
 
 fn check_send_and_worker(release: Release) {
@@ -168,15 +197,19 @@ fn check_send_and_worker(release: Release) {
     assert_eq!(run_worker(&shell, 1), b"1\n|");
 }
 
-#[test]
-fn release_1f0abf3_serves_send_and_worker() {
-    let shell = Shell::old_release();
-    shell.ok("queues create q");
-    shell
-        .run("queues send q", "1\n")
-        .expect_exit(0, "removes whitespace");
-    shell
-        .run("queues send q --raw", "text")
-        .expect_exit(1, "does not support --raw");
-    assert_eq!(run_worker(&shell, 1), b"1|");
+mod release_1f0abf3 {
+    use super::*;
+
+    #[test]
+    fn serves_send_and_worker() {
+        let shell = Shell::old_release();
+        shell.ok("queues create q");
+        shell
+            .run("queues send q", "1\n")
+            .expect_exit(0, "removes whitespace");
+        shell
+            .run("queues send q --raw", "text")
+            .expect_exit(1, "does not support --raw");
+        assert_eq!(run_worker(&shell, 1), b"1|");
+    }
 }

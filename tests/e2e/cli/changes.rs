@@ -16,9 +16,35 @@ fn a_retention_that_discards_messages_counts_them_and_asks_on_a_terminal() {
     check_retention_prompt(&Shell::new());
 }
 
-#[test]
-fn release_1f0abf3_counts_what_a_retention_discards() {
-    check_retention_prompt(&Shell::old_release());
+mod release_1f0abf3 {
+    use super::*;
+
+    #[test]
+    fn counts_what_a_retention_discards() {
+        check_retention_prompt(&Shell::old_release());
+    }
+
+    #[test]
+    fn is_unchanged_by_refusals_and_dry_runs() {
+        let shell = Shell::old_release();
+        shell.ok("queues set q --dead-letter-queue dead --create-dead-letter-queue");
+        shell.ok("queues send dead 1");
+        shell
+            .ok("queues purge dead msg_1 msg_1 msg_9 --dry-run")
+            .expect_exit(0, "would delete 1 message");
+        shell
+            .run("queues delete dead --yes", "")
+            .expect_exit(1, "in_use");
+        assert_eq!(shell.get("dead")["ready"], 1);
+        let file = "[[queue]]\nname = 'a'\n[[queues.consumers]]\nqueue = 'q'\nmax_retries = 5000";
+        shell.run("apply -f -", file).expect_exit(1, "max_retries");
+        assert_eq!(shell.get("a")["code"], "queue_not_found");
+    }
+
+    #[test]
+    fn reports_all_messages_of_a_large_deleted_queue() {
+        check_large_deletion(&Shell::old_release());
+    }
 }
 
 #[test]
@@ -85,23 +111,6 @@ fn check_retention_prompt(shell: &Shell) {
         .ok("apply -f q.toml")
         .expect_exit(0, "50 messages")
         .expect_exit(0, "1 changed");
-}
-
-#[test]
-fn release_1f0abf3_is_unchanged_by_refusals_and_dry_runs() {
-    let shell = Shell::old_release();
-    shell.ok("queues set q --dead-letter-queue dead --create-dead-letter-queue");
-    shell.ok("queues send dead 1");
-    shell
-        .ok("queues purge dead msg_1 msg_1 msg_9 --dry-run")
-        .expect_exit(0, "would delete 1 message");
-    shell
-        .run("queues delete dead --yes", "")
-        .expect_exit(1, "in_use");
-    assert_eq!(shell.get("dead")["ready"], 1);
-    let file = "[[queue]]\nname = 'a'\n[[queues.consumers]]\nqueue = 'q'\nmax_retries = 5000";
-    shell.run("apply -f -", file).expect_exit(1, "max_retries");
-    assert_eq!(shell.get("a")["code"], "queue_not_found");
 }
 
 #[test]
@@ -227,11 +236,6 @@ fn a_webhook_keeps_its_grace_period_and_concurrency_and_a_schedule_shows_its_err
 #[test]
 fn deleting_a_large_queue_reports_all_its_messages() {
     check_large_deletion(&Shell::new());
-}
-
-#[test]
-fn release_1f0abf3_reports_all_messages_of_a_large_deleted_queue() {
-    check_large_deletion(&Shell::old_release());
 }
 
 fn check_large_deletion(shell: &Shell) {

@@ -135,55 +135,59 @@ fn tokens_are_listed_and_revoked_in_the_cluster_and_in_a_file() {
     assert_eq!(file.matches("sha256").count(), 1, "{file}");
 }
 
-#[test]
-fn ephemeral_clusters_run_side_by_side_and_leave_nothing() {
-    let shell = Shell::new();
-    let mut clusters = [(); 2].map(|()| shell.spawn("local --ephemeral"));
-    let addresses = clusters.each_mut().map(|cluster| {
+mod exclusive {
+    use super::*;
+
+    #[test]
+    fn ephemeral_clusters_run_side_by_side_and_leave_nothing() {
+        let shell = Shell::new();
+        let mut clusters = [(); 2].map(|()| shell.spawn("local --ephemeral"));
+        let addresses = clusters.each_mut().map(|cluster| {
+            let mut line = String::new();
+            let output = cluster.0.stdout.as_mut().expect("a pipe");
+            BufReader::new(output).read_line(&mut line).expect("a line");
+            serde_json::from_str::<Value>(&line).expect("JSON")
+        });
+        for (cluster, addresses) in clusters.iter_mut().zip(addresses) {
+            let text = |key: &str| addresses[key].as_str().expect(key);
+            shell.ok(&format!("queues create q --api {}", text("api")));
+            let directory = Path::new(text("data_dir"));
+            assert!(directory.is_dir());
+            kill_process(Pid::from_child(&cluster.0), Signal::TERM).expect("it runs");
+            assert!(cluster.0.wait().expect("the process exits").success());
+            assert!(!directory.exists());
+        }
+    }
+
+    #[test]
+    fn a_local_cluster_has_the_declared_queues_when_it_is_ready() {
+        let shell = Shell::new();
+        let declare = |rest: &str| {
+            let project = format!("[[queues.sqs]]\nqueue = 'q'\n{rest}");
+            fs::write(shell.path("p.toml"), project).expect("a file");
+        };
+        // The first error can be detected without a cluster, and the second only with one.
+        for rest in ["DelaySeconds = 901", "dead_letter_queue = 'q'"] {
+            declare(rest);
+            let refused = shell.run("local --ephemeral --apply p.toml", "");
+            assert!(
+                refused.code > Some(0) && refused.out.is_empty(),
+                "{refused:?}"
+            );
+            assert!(refused.err.contains("p.toml: line 3"), "{refused:?}");
+        }
+        declare("DelaySeconds = 9");
+        let mut cluster = shell.spawn("local --ephemeral --apply p.toml");
         let mut line = String::new();
         let output = cluster.0.stdout.as_mut().expect("a pipe");
         BufReader::new(output).read_line(&mut line).expect("a line");
-        serde_json::from_str::<Value>(&line).expect("JSON")
-    });
-    for (cluster, addresses) in clusters.iter_mut().zip(addresses) {
-        let text = |key: &str| addresses[key].as_str().expect(key);
-        shell.ok(&format!("queues create q --api {}", text("api")));
-        let directory = Path::new(text("data_dir"));
-        assert!(directory.is_dir());
+        let addresses: Value = serde_json::from_str(&line).expect("JSON");
+        let api = addresses["api"].as_str().expect("an address");
+        let queue = shell
+            .ok(&format!("queues show q --json --api {api}"))
+            .json();
+        assert_eq!(queue["queue"]["sqs"]["delay_s"], 9);
         kill_process(Pid::from_child(&cluster.0), Signal::TERM).expect("it runs");
         assert!(cluster.0.wait().expect("the process exits").success());
-        assert!(!directory.exists());
     }
-}
-
-#[test]
-fn a_local_cluster_has_the_declared_queues_when_it_is_ready() {
-    let shell = Shell::new();
-    let declare = |rest: &str| {
-        let project = format!("[[queues.sqs]]\nqueue = 'q'\n{rest}");
-        fs::write(shell.path("p.toml"), project).expect("a file");
-    };
-    // The first error can be detected without a cluster, and the second only with one.
-    for rest in ["DelaySeconds = 901", "dead_letter_queue = 'q'"] {
-        declare(rest);
-        let refused = shell.run("local --ephemeral --apply p.toml", "");
-        assert!(
-            refused.code > Some(0) && refused.out.is_empty(),
-            "{refused:?}"
-        );
-        assert!(refused.err.contains("p.toml: line 3"), "{refused:?}");
-    }
-    declare("DelaySeconds = 9");
-    let mut cluster = shell.spawn("local --ephemeral --apply p.toml");
-    let mut line = String::new();
-    let output = cluster.0.stdout.as_mut().expect("a pipe");
-    BufReader::new(output).read_line(&mut line).expect("a line");
-    let addresses: Value = serde_json::from_str(&line).expect("JSON");
-    let api = addresses["api"].as_str().expect("an address");
-    let queue = shell
-        .ok(&format!("queues show q --json --api {api}"))
-        .json();
-    assert_eq!(queue["queue"]["sqs"]["delay_s"], 9);
-    kill_process(Pid::from_child(&cluster.0), Signal::TERM).expect("it runs");
-    assert!(cluster.0.wait().expect("the process exits").success());
 }

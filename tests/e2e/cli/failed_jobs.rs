@@ -77,14 +77,31 @@ fn no_form_of_retry_repeats_work() {
     check_retries(Shell::new());
 }
 
-#[test]
-fn release_ce5ddb2_repeats_no_work_in_any_form_of_retry() {
-    check_retries(Shell::with_server(&Release::V0_6.binary(), 1));
+mod release_fbe9db4 {
+    use super::*;
+
+    #[test]
+    fn repeats_no_work_in_any_form_of_retry() {
+        check_retries(Shell::with_server(&Release::V0_7.binary(), 1));
+    }
 }
 
-#[test]
-fn release_0a92129_repeats_no_work_in_any_form_of_retry() {
-    check_retries(Shell::with_server(&Release::V0_5.binary(), 1));
+mod release_ce5ddb2 {
+    use super::*;
+
+    #[test]
+    fn repeats_no_work_in_any_form_of_retry() {
+        check_retries(Shell::with_server(&Release::V0_6.binary(), 1));
+    }
+}
+
+mod release_0a92129 {
+    use super::*;
+
+    #[test]
+    fn repeats_no_work_in_any_form_of_retry() {
+        check_retries(Shell::with_server(&Release::V0_5.binary(), 1));
+    }
 }
 
 fn check_retries(shell: Shell) {
@@ -135,10 +152,14 @@ fn a_job_without_a_framework_id_needs_consent() {
     check_unchecked_retry(&shell, "warning: cannot check 1 failed job");
 }
 
-#[test]
-fn release_7a32837_retries_failed_jobs_without_the_check() {
-    let shell = with_failed_jobs(Shell::with_server(&Release::V0_4.binary(), 1), 1);
-    check_unchecked_retry(&shell, "older release");
+mod release_7a32837 {
+    use super::*;
+
+    #[test]
+    fn retries_failed_jobs_without_the_check() {
+        let shell = with_failed_jobs(Shell::with_server(&Release::V0_4.binary(), 1), 1);
+        check_unchecked_retry(&shell, "older release");
+    }
 }
 
 #[test]

@@ -129,51 +129,75 @@ fn an_import_into_a_purged_queue_keeps_its_settings_and_checks_its_capacity() {
     assert_eq!(contents(&shell, "ledger")[1], before[1]);
 }
 
-#[test]
-fn release_1f0abf3_backup_keeps_ttr_burial_and_a_paused_webhook() {
-    let (source, target) = (Shell::old_release(), Shell::new());
-    let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
-    source.ok("queues create q --max-retries 0 --exhausted bury");
-    source.ok("queues send q 1 --key k");
-    source.ok("queues pull q");
-    source.ok("queues fail q 1.1 --error broken");
-    let tube = TubeName::parse(b"q").expect("a name");
-    Client::for_tube(source.cluster.address(0), &tube)
-        .and_then(|mut client| client.put("text", 0))
-        .expect("a put");
-    source.ok("queues create hook");
-    source.ok("queues pause hook --for 1h");
-    let set = source
-        .ok(&format!(
-            "webhooks set hook --json --url {}",
-            receiver.url()
-        ))
-        .json();
-    source.ok("queues send hook 1");
+mod release_1f0abf3 {
+    use super::*;
 
-    target
-        .ok(&import_line(&source, &target))
-        .expect_exit(0, "hook is paused");
-    assert_eq!(contents(&target, "q"), contents(&source, "q"));
-    let pulled = target.ok("queues pull q --json").json();
-    assert!(
-        pulled["messages"][0]["lease_ends_in_ms"].as_u64() > Some(3_000_000),
-        "{pulled}"
-    );
-    assert!(target.get("hook")["pause_left_s"].as_u64() > Some(3_600));
-    target.ok("queues resume hook");
-    let delivery = wait_until("a delivery", || receiver.deliveries().pop().ok_or(()));
-    let signer = standardwebhooks::Webhook::new(&text(&set["secret"])).expect("a secret");
-    let timestamp = delivery
-        .header("webhook-timestamp")
-        .parse()
-        .expect("a time");
-    assert_eq!(
-        signer
-            .sign(delivery.header("webhook-id"), timestamp, b"1")
-            .expect("a signature"),
-        delivery.header("webhook-signature")
-    );
+    #[test]
+    fn backup_keeps_ttr_burial_and_a_paused_webhook() {
+        let (source, target) = (Shell::old_release(), Shell::new());
+        let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
+        source.ok("queues create q --max-retries 0 --exhausted bury");
+        source.ok("queues send q 1 --key k");
+        source.ok("queues pull q");
+        source.ok("queues fail q 1.1 --error broken");
+        let tube = TubeName::parse(b"q").expect("a name");
+        Client::for_tube(source.cluster.address(0), &tube)
+            .and_then(|mut client| client.put("text", 0))
+            .expect("a put");
+        source.ok("queues create hook");
+        source.ok("queues pause hook --for 1h");
+        let set = source
+            .ok(&format!(
+                "webhooks set hook --json --url {}",
+                receiver.url()
+            ))
+            .json();
+        source.ok("queues send hook 1");
+
+        target
+            .ok(&import_line(&source, &target))
+            .expect_exit(0, "hook is paused");
+        assert_eq!(contents(&target, "q"), contents(&source, "q"));
+        let pulled = target.ok("queues pull q --json").json();
+        assert!(
+            pulled["messages"][0]["lease_ends_in_ms"].as_u64() > Some(3_000_000),
+            "{pulled}"
+        );
+        assert!(target.get("hook")["pause_left_s"].as_u64() > Some(3_600));
+        target.ok("queues resume hook");
+        let delivery = wait_until("a delivery", || receiver.deliveries().pop().ok_or(()));
+        let signer = standardwebhooks::Webhook::new(&text(&set["secret"])).expect("a secret");
+        let timestamp = delivery
+            .header("webhook-timestamp")
+            .parse()
+            .expect("a time");
+        assert_eq!(
+            signer
+                .sign(delivery.header("webhook-id"), timestamp, b"1")
+                .expect("a signature"),
+            delivery.header("webhook-signature")
+        );
+    }
+
+    #[test]
+    fn and_other_targets_that_cannot_hold_a_queue_say_what_is_lost() {
+        let (source, old) = (ledger_fixture(), Shell::old_release());
+        let import = import_line(&source, &old);
+        for line in [
+            &format!("{import} --dry-run"),
+            &import,
+            &format!("{import} --jobs-only"),
+            "import --backup backup --out copy",
+            "export backup --binlog log",
+        ] {
+            source
+                .ok(&format!("{line} --tube failed"))
+                .expect_exit(0, "queue settings")
+                .expect_exit(0, "dead-letter origins of 2 messages")
+                .expect_exit(0, "labels of 2");
+        }
+        assert_eq!(old.get("failed")["ready"], 4);
+    }
 }
 
 #[test]
@@ -195,26 +219,6 @@ fn an_imported_webhook_keeps_its_headers_and_id_prefix() {
     let delivery = wait_until("a delivery", || receiver.deliveries().pop().ok_or(()));
     assert_eq!(delivery.header("x-tenant"), "a");
     assert!(delivery.header("webhook-id").starts_with("eu-msg_"));
-}
-
-#[test]
-fn release_1f0abf3_and_other_targets_that_cannot_hold_a_queue_say_what_is_lost() {
-    let (source, old) = (ledger_fixture(), Shell::old_release());
-    let import = import_line(&source, &old);
-    for line in [
-        &format!("{import} --dry-run"),
-        &import,
-        &format!("{import} --jobs-only"),
-        "import --backup backup --out copy",
-        "export backup --binlog log",
-    ] {
-        source
-            .ok(&format!("{line} --tube failed"))
-            .expect_exit(0, "queue settings")
-            .expect_exit(0, "dead-letter origins of 2 messages")
-            .expect_exit(0, "labels of 2");
-    }
-    assert_eq!(old.get("failed")["ready"], 4);
 }
 
 #[test]

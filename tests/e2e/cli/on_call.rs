@@ -387,24 +387,28 @@ fn a_selection_by_error_does_not_grow_when_more_messages_fail() {
     assert_eq!(shell.get("q")["delayed"], 8);
 }
 
-/// A load balancer may send the action to a node that has not been upgraded, and which would ignore
-/// the filter.
-#[test]
-fn release_1f0abf3_refuses_a_selection_by_error() {
-    let [new, old] = [Shell::new(), Shell::old_release()];
-    for shell in [&new, &old] {
-        shell.ok("queues create q");
-        shell.ok("queues send q 1");
+mod release_1f0abf3 {
+    use super::*;
+
+    /// A load balancer may send the action to a node that has not been upgraded, and which would
+    /// ignore the filter.
+    #[test]
+    fn refuses_a_selection_by_error() {
+        let [new, old] = [Shell::new(), Shell::old_release()];
+        for shell in [&new, &old] {
+            shell.ok("queues create q");
+            shell.ok("queues send q 1");
+        }
+        for filter in [json!({"error": "x"}), json!({"cause": "x"})] {
+            let selected =
+                new.api()
+                    .expect_ok("POST", "/queues/q/selections", json!({ "filter": filter }));
+            let action = json!({"action": "delete", "selection": selected["selection"]});
+            let (_, refusal) = old.api().request("POST", "/queues/q/actions", &action);
+            assert_eq!(refusal["code"], "selection_needed");
+        }
+        assert_eq!(old.get("q")["ready"], 1);
     }
-    for filter in [json!({"error": "x"}), json!({"cause": "x"})] {
-        let selected =
-            new.api()
-                .expect_ok("POST", "/queues/q/selections", json!({ "filter": filter }));
-        let action = json!({"action": "delete", "selection": selected["selection"]});
-        let (_, refusal) = old.api().request("POST", "/queues/q/actions", &action);
-        assert_eq!(refusal["code"], "selection_needed");
-    }
-    assert_eq!(old.get("q")["ready"], 1);
 }
 
 #[test]

@@ -106,102 +106,106 @@ fn job_counts(nodes: &Nodes, node: usize) -> [String; 4] {
         .map(|state| stats[&format!("current-jobs-{state}")].clone())
 }
 
-#[test]
-fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
-    let mut nodes = Nodes::start(3);
-    let jobs = put_sample_jobs(&nodes);
-    let dir = temporary_dir().expect("a directory");
-    let file = dir.path().join("jobs.trellis").display().to_string();
+mod under_load {
+    use super::*;
 
-    let load = Load::start(&[nodes.address(1)], "busy", 2, 1).expect("clients");
-    load.wait_for_puts(50);
-    let acknowledged: BTreeSet<String> = load.ledger().acknowledged.keys().cloned().collect();
-    let saved = trellis_json(&nodes, &["backup", "save", &file]);
-    let delivered: BTreeSet<String> = load.ledger().delivered.keys().cloned().collect();
-    load.wait_for_puts(50);
-    let ledger = load.finish();
-    ledger.assert_no_error();
-    println!("{saved:#}");
+    #[test]
+    fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
+        let mut nodes = Nodes::start(3);
+        let jobs = put_sample_jobs(&nodes);
+        let dir = temporary_dir().expect("a directory");
+        let file = dir.path().join("jobs.trellis").display().to_string();
 
-    // The backup is readable only by its owner, is not overwritten without `--force`, and passes
-    // verification.
-    let mode = std::os::unix::fs::PermissionsExt::mode(
-        &fs::metadata(&file).expect("it exists").permissions(),
-    );
-    assert_eq!(mode & 0o777, 0o600);
-    let (code, output) = trellis(&nodes, &["backup", "save", &file]);
-    assert!(code == 1 && output.contains("--force"), "{output}");
-    let mut verified = trellis_json(&nodes, &["backup", "verify", &file]);
-    // `info` does not read the routing table, which names the other shards.
-    let other_groups = verified
-        .as_object_mut()
-        .expect("an object")
-        .remove("other_groups");
-    assert_eq!(other_groups, Some(serde_json::json!([])));
-    let described = trellis_json(&nodes, &["backup", "info", &file]);
-    assert_eq!(verified, described);
-    assert_eq!(verified["digest"], saved["digest"]);
-    let metrics = get(nodes.admin_address(0), "/metrics").expect("metrics");
-    assert!(
-        !metrics.contains("trellis_backup_timestamp_seconds 0"),
-        "{metrics}"
-    );
+        let load = Load::start(&[nodes.address(1)], "busy", 2, 1).expect("clients");
+        load.wait_for_puts(50);
+        let acknowledged: BTreeSet<String> = load.ledger().acknowledged.keys().cloned().collect();
+        let saved = trellis_json(&nodes, &["backup", "save", &file]);
+        let delivered: BTreeSet<String> = load.ledger().delivered.keys().cloned().collect();
+        load.wait_for_puts(50);
+        let ledger = load.finish();
+        ledger.assert_no_error();
+        println!("{saved:#}");
 
-    // Lose all nodes and their disks. Only node 0 is restored; the others start empty.
-    let old_ids = [0, 1, 2].map(|node| nodes.status(node)["node"].clone());
-    for node in 0..3 {
-        nodes.kill(node);
-        fs::remove_dir_all(nodes.data_dir(node)).expect("the directory is removed");
+        // The backup is readable only by its owner, is not overwritten without `--force`, and
+        // passes verification.
+        let mode = std::os::unix::fs::PermissionsExt::mode(
+            &fs::metadata(&file).expect("it exists").permissions(),
+        );
+        assert_eq!(mode & 0o777, 0o600);
+        let (code, output) = trellis(&nodes, &["backup", "save", &file]);
+        assert!(code == 1 && output.contains("--force"), "{output}");
+        let mut verified = trellis_json(&nodes, &["backup", "verify", &file]);
+        // `info` does not read the routing table, which names the other shards.
+        let other_groups = verified
+            .as_object_mut()
+            .expect("an object")
+            .remove("other_groups");
+        assert_eq!(other_groups, Some(serde_json::json!([])));
+        let described = trellis_json(&nodes, &["backup", "info", &file]);
+        assert_eq!(verified, described);
+        assert_eq!(verified["digest"], saved["digest"]);
+        let metrics = get(nodes.admin_address(0), "/metrics").expect("metrics");
+        assert!(
+            !metrics.contains("trellis_backup_timestamp_seconds 0"),
+            "{metrics}"
+        );
+
+        // Lose all nodes and their disks. Only node 0 is restored; the others start empty.
+        let old_ids = [0, 1, 2].map(|node| nodes.status(node)["node"].clone());
+        for node in 0..3 {
+            nodes.kill(node);
+            fs::remove_dir_all(nodes.data_dir(node)).expect("the directory is removed");
+        }
+        let restored = restore(&nodes, 0, &file);
+        assert_eq!(restored["jobs"], saved["jobs"]);
+        nodes.start_all();
+        assert_eq!(nodes.status(2)["cluster"], restored["new_cluster"]);
+
+        // The reserved job is ready again, because its worker's session has ended.
+        wait_until("the original job counts", || match job_counts(&nodes, 2) {
+            counts if counts == ["14", "0", "5", "1"] => Ok(()),
+            counts => Err(counts),
+        });
+        let log = nodes.log(0);
+        for id in old_ids {
+            let warning = format!("{} is unreachable", id.as_str().expect("a node ID"));
+            assert!(!log.contains(&warning), "{log}");
+        }
+        let mut client = client(&nodes, 1, "kept");
+        for job in jobs {
+            let found = client.request(&Request::Peek(job)).expect("a response");
+            assert!(matches!(found, Reply::Found { .. }), "{job}: {found:?}");
+        }
+        let new_job = client.put("new", 0).expect("a put");
+        assert!(
+            new_job.0 > 1_000_000_000,
+            "{new_job} may collide with an ID of the old cluster"
+        );
+
+        // Every job that was acknowledged before the backup began is restored, unless it was
+        // delivered before the backup ended.
+        let mut worker = self::client(&nodes, 0, "busy");
+        let mut found = BTreeSet::new();
+        while let Some((job, body)) = worker.reserve(0).expect("a reserve") {
+            worker
+                .expect_reply(&Request::Delete(job), &Reply::Deleted)
+                .expect("a delete");
+            assert!(found.insert(body));
+        }
+        let is_accounted_for = |body: &&String| found.contains(*body) || delivered.contains(*body);
+        let lost: Vec<_> = acknowledged
+            .iter()
+            .filter(|body| !is_accounted_for(body))
+            .collect();
+        assert!(lost.is_empty(), "{lost:?}");
+
+        // A restore refuses the data directory of a running node.
+        let (code, output) = trellis(
+            &nodes,
+            &["restore", &file, "--data-dir", &data_dir_arg(&nodes, 0)],
+        );
+        assert_eq!(code, 73, "the node is running: {output}");
     }
-    let restored = restore(&nodes, 0, &file);
-    assert_eq!(restored["jobs"], saved["jobs"]);
-    nodes.start_all();
-    assert_eq!(nodes.status(2)["cluster"], restored["new_cluster"]);
-
-    // The reserved job is ready again, because its worker's session has ended.
-    wait_until("the original job counts", || match job_counts(&nodes, 2) {
-        counts if counts == ["14", "0", "5", "1"] => Ok(()),
-        counts => Err(counts),
-    });
-    let log = nodes.log(0);
-    for id in old_ids {
-        let warning = format!("{} is unreachable", id.as_str().expect("a node ID"));
-        assert!(!log.contains(&warning), "{log}");
-    }
-    let mut client = client(&nodes, 1, "kept");
-    for job in jobs {
-        let found = client.request(&Request::Peek(job)).expect("a response");
-        assert!(matches!(found, Reply::Found { .. }), "{job}: {found:?}");
-    }
-    let new_job = client.put("new", 0).expect("a put");
-    assert!(
-        new_job.0 > 1_000_000_000,
-        "{new_job} may collide with an ID of the old cluster"
-    );
-
-    // Every job that was acknowledged before the backup began is restored, unless it was delivered
-    // before the backup ended.
-    let mut worker = self::client(&nodes, 0, "busy");
-    let mut found = BTreeSet::new();
-    while let Some((job, body)) = worker.reserve(0).expect("a reserve") {
-        worker
-            .expect_reply(&Request::Delete(job), &Reply::Deleted)
-            .expect("a delete");
-        assert!(found.insert(body));
-    }
-    let is_accounted_for = |body: &&String| found.contains(*body) || delivered.contains(*body);
-    let lost: Vec<_> = acknowledged
-        .iter()
-        .filter(|body| !is_accounted_for(body))
-        .collect();
-    assert!(lost.is_empty(), "{lost:?}");
-
-    // A restore refuses the data directory of a running node.
-    let (code, output) = trellis(
-        &nodes,
-        &["restore", &file, "--data-dir", &data_dir_arg(&nodes, 0)],
-    );
-    assert_eq!(code, 73, "the node is running: {output}");
 }
 
 fn data_dir_arg(nodes: &Nodes, node: usize) -> String {
@@ -278,99 +282,105 @@ fn now_ms() -> u64 {
     now.expect("a time").as_millis() as u64
 }
 
-/// Two of the three disks are lost permanently.
-#[test]
-fn one_survivor_recovers_the_cluster_and_an_old_member_stops() {
-    let mut nodes = Nodes::start(3);
-    let jobs = put_sample_jobs(&nodes);
-    let survivor = 2;
-    let dir = data_dir_arg(&nodes, survivor);
-    // The other two are a majority, so the survivor may lag until it has served a read.
-    assert_eq!(job_counts(&nodes, survivor), ["13", "1", "5", "1"]);
-    nodes.kill(survivor);
-    // The survivor never receives this job, so the recovery loses it.
-    let mut producer = client(&nodes, 0, "unheard");
-    let lost_job = producer.put("told while it was away", 0).expect("a put");
+mod smoke {
+    use super::*;
 
-    let (code, output) = trellis(&nodes, &["recover", "--data-dir", &dir]);
-    assert!(
-        code == 0 && output.contains("the cluster is still running"),
-        "{output}"
-    );
-    for node in 0..2 {
-        nodes.kill(node);
+    /// Two of the three disks are lost permanently.
+    #[test]
+    fn one_survivor_recovers_the_cluster_and_an_old_member_stops() {
+        let mut nodes = Nodes::start(3);
+        let jobs = put_sample_jobs(&nodes);
+        let survivor = 2;
+        let dir = data_dir_arg(&nodes, survivor);
+        // The other two are a majority, so the survivor may lag until it has served a read.
+        assert_eq!(job_counts(&nodes, survivor), ["13", "1", "5", "1"]);
+        nodes.kill(survivor);
+        // The survivor never receives this job, so the recovery loses it.
+        let mut producer = client(&nodes, 0, "unheard");
+        let lost_job = producer.put("told while it was away", 0).expect("a put");
+
+        let (code, output) = trellis(&nodes, &["recover", "--data-dir", &dir]);
+        assert!(
+            code == 0 && output.contains("the cluster is still running"),
+            "{output}"
+        );
+        for node in 0..2 {
+            nodes.kill(node);
+        }
+        let old = nodes.copy();
+        fs::remove_dir_all(nodes.data_dir(0)).expect("the directory is removed");
+        fs::remove_dir_all(nodes.data_dir(1)).expect("the directory is removed");
+
+        let output = trellis_json(&nodes, &["recover", "--data-dir", &dir]);
+        println!("{output:#}");
+        assert_eq!(output["refused"], Value::Null);
+        assert_eq!(output["jobs"], jobs.len());
+        let (code, error_output) =
+            trellis(&nodes, &["recover", "--data-dir", &dir, "--give-up", "0"]);
+        assert_eq!(code, 64, "{error_output}");
+        let cluster = output["cluster"].as_str().expect("an id");
+        let args = ["recover", "--data-dir", &dir, "--give-up", cluster];
+        let new = trellis_json(&nodes, &args)["new_cluster"].clone();
+
+        nodes.start_node(survivor);
+        wait_until("the survivor to be ready", || {
+            match nodes.status(survivor) {
+                status if status["ready"] == true => Ok(()),
+                status => Err((status, nodes.log(survivor))),
+            }
+        });
+        wait_until("the original job counts", || {
+            match job_counts(&nodes, survivor) {
+                counts if counts == ["14", "0", "5", "1"] => Ok(()),
+                counts => Err(counts),
+            }
+        });
+        let mut client = client(&nodes, survivor, "kept");
+        assert_eq!(
+            client
+                .request(&Request::Peek(lost_job))
+                .expect("a response"),
+            Reply::NotFound
+        );
+
+        // An old member that returns with its old data directory must exit instead of continuing
+        // the replaced cluster.
+        let copied = Command::new("cp")
+            .arg("-r")
+            .args([old.data_dir(1), nodes.data_dir(1)])
+            .status();
+        assert!(copied.expect("cp").success());
+        nodes.start_node(1);
+        let code = nodes.wait_for_exit(1).code();
+        assert_eq!(code, Some(76), "{}", nodes.log(1));
+        assert!(
+            nodes.log(1).contains("has been replaced"),
+            "{}",
+            nodes.log(1)
+        );
+
+        // With empty data directories, both nodes join the new cluster without an operator's
+        // command.
+        fs::remove_dir_all(nodes.data_dir(1)).expect("the directory is removed");
+        nodes.start_node(0);
+        nodes.start_node(1);
+        nodes.wait_until_ready();
+        assert_eq!(nodes.status(0)["cluster"], new);
+        let request = Request::Put {
+            priority: Priority(0),
+            delay: Seconds(0),
+            ttr: Seconds(1),
+            body: Bytes::from_static(b"after"),
+        };
+        let new = self::client(&nodes, 1, "kept")
+            .request(&request)
+            .expect("a response");
+        // A client may remember the ID of the lost job, so that ID must not be reused.
+        assert!(
+            matches!(new, Reply::Inserted(job) if job > lost_job),
+            "{new:?}"
+        );
     }
-    let old = nodes.copy();
-    fs::remove_dir_all(nodes.data_dir(0)).expect("the directory is removed");
-    fs::remove_dir_all(nodes.data_dir(1)).expect("the directory is removed");
-
-    let output = trellis_json(&nodes, &["recover", "--data-dir", &dir]);
-    println!("{output:#}");
-    assert_eq!(output["refused"], Value::Null);
-    assert_eq!(output["jobs"], jobs.len());
-    let (code, error_output) = trellis(&nodes, &["recover", "--data-dir", &dir, "--give-up", "0"]);
-    assert_eq!(code, 64, "{error_output}");
-    let cluster = output["cluster"].as_str().expect("an id");
-    let args = ["recover", "--data-dir", &dir, "--give-up", cluster];
-    let new = trellis_json(&nodes, &args)["new_cluster"].clone();
-
-    nodes.start_node(survivor);
-    wait_until("the survivor to be ready", || {
-        match nodes.status(survivor) {
-            status if status["ready"] == true => Ok(()),
-            status => Err((status, nodes.log(survivor))),
-        }
-    });
-    wait_until("the original job counts", || {
-        match job_counts(&nodes, survivor) {
-            counts if counts == ["14", "0", "5", "1"] => Ok(()),
-            counts => Err(counts),
-        }
-    });
-    let mut client = client(&nodes, survivor, "kept");
-    assert_eq!(
-        client
-            .request(&Request::Peek(lost_job))
-            .expect("a response"),
-        Reply::NotFound
-    );
-
-    // An old member that returns with its old data directory must exit instead of continuing the
-    // replaced cluster.
-    let copied = Command::new("cp")
-        .arg("-r")
-        .args([old.data_dir(1), nodes.data_dir(1)])
-        .status();
-    assert!(copied.expect("cp").success());
-    nodes.start_node(1);
-    let code = nodes.wait_for_exit(1).code();
-    assert_eq!(code, Some(76), "{}", nodes.log(1));
-    assert!(
-        nodes.log(1).contains("has been replaced"),
-        "{}",
-        nodes.log(1)
-    );
-
-    // With empty data directories, both nodes join the new cluster without an operator's command.
-    fs::remove_dir_all(nodes.data_dir(1)).expect("the directory is removed");
-    nodes.start_node(0);
-    nodes.start_node(1);
-    nodes.wait_until_ready();
-    assert_eq!(nodes.status(0)["cluster"], new);
-    let request = Request::Put {
-        priority: Priority(0),
-        delay: Seconds(0),
-        ttr: Seconds(1),
-        body: Bytes::from_static(b"after"),
-    };
-    let new = self::client(&nodes, 1, "kept")
-        .request(&request)
-        .expect("a response");
-    // A client may remember the ID of the lost job, so that ID must not be reused.
-    assert!(
-        matches!(new, Reply::Inserted(job) if job > lost_job),
-        "{new:?}"
-    );
 }
 
 fn peer_address(shard: &Nodes) -> String {

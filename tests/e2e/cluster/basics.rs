@@ -45,23 +45,27 @@ fn netcat(address: SocketAddr, lines: &str) -> String {
     String::from_utf8_lossy(&output.stdout).replace("\r\n", "\n")
 }
 
-#[test]
-fn a_job_put_on_one_node_is_reserved_on_another_and_gone_on_the_third() {
-    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
-    assert_eq!(
-        netcat(cluster.address(1), "put 0 0 60 5\nhello\nquit\n"),
-        "INSERTED 1\n"
-    );
-    let replies = netcat(
-        cluster.address(2),
-        "reserve-with-timeout 5\ndelete 1\nquit\n",
-    );
-    assert_eq!(replies, "RESERVED 1 5\nhello\nDELETED\n");
-    assert_eq!(
-        netcat(cluster.address(0), "peek 1\nquit\n"),
-        "NOT_FOUND\n",
-        "the delete is visible immediately"
-    );
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_job_put_on_one_node_is_reserved_on_another_and_gone_on_the_third() {
+        let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
+        assert_eq!(
+            netcat(cluster.address(1), "put 0 0 60 5\nhello\nquit\n"),
+            "INSERTED 1\n"
+        );
+        let replies = netcat(
+            cluster.address(2),
+            "reserve-with-timeout 5\ndelete 1\nquit\n",
+        );
+        assert_eq!(replies, "RESERVED 1 5\nhello\nDELETED\n");
+        assert_eq!(
+            netcat(cluster.address(0), "peek 1\nquit\n"),
+            "NOT_FOUND\n",
+            "the delete is visible immediately"
+        );
+    }
 }
 
 /// A node also tightens the permissions of an existing data directory, which an older version or a

@@ -174,51 +174,55 @@ fn run_duration(default: u64) -> Duration {
     Duration::from_secs(env_or("CHECKED_SECONDS", default))
 }
 
-#[test]
-fn without_a_fault_no_invariant_is_violated() {
-    let run = CheckedRun::start("without_a_fault", 0);
-    thread::sleep(run_duration(5));
-    run.finish().expect("a history that can be read");
-}
+mod nightly {
+    use super::*;
 
-#[test]
-fn nodes_are_killed_in_turn_and_no_invariant_is_violated() {
-    let run = CheckedRun::start("nodes_are_killed", 2);
-    let started_at = Instant::now();
-    for (round, victim) in (0..3).cycle().enumerate() {
-        thread::sleep(Duration::from_millis(2_500));
-        run.kill(victim);
-        run.wait_for_restart(&[victim]);
-        // Kill at least two nodes, however long a restart takes.
-        if round > 0 && started_at.elapsed() > run_duration(8) {
-            break;
-        }
+    #[test]
+    fn without_a_fault_no_invariant_is_violated() {
+        let run = CheckedRun::start("without_a_fault", 0);
+        thread::sleep(run_duration(5));
+        run.finish().expect("a history that can be read");
     }
-    run.finish().expect("a history that can be read");
-}
 
-/// One node is frozen for longer than an election takes, and another is killed meanwhile. The third
-/// freeze also outlasts the node lease.
-#[test]
-fn a_node_is_frozen_while_another_is_killed_and_no_invariant_is_violated() {
-    let run = CheckedRun::start("a_node_is_frozen", 2);
-    let started_at = Instant::now();
-    let freezes_ms = [2_000, 5_000, 12_000];
-    for (round, (frozen, freeze_ms)) in (0..3).zip(freezes_ms).cycle().enumerate() {
-        let victim = (frozen + 1) % 3;
-        thread::sleep(Duration::from_millis(2_000));
-        run.set_frozen(frozen, true);
-        thread::sleep(Duration::from_millis(freeze_ms / 2));
-        run.kill(victim);
-        thread::sleep(Duration::from_millis(freeze_ms / 2));
-        run.set_frozen(frozen, false);
-        run.wait_for_restart(&[victim]);
-        // Run each freeze at least once, however long the earlier ones take.
-        if round + 1 >= freezes_ms.len() && started_at.elapsed() > run_duration(8) {
-            break;
+    #[test]
+    fn nodes_are_killed_in_turn_and_no_invariant_is_violated() {
+        let run = CheckedRun::start("nodes_are_killed", 2);
+        let started_at = Instant::now();
+        for (round, victim) in (0..3).cycle().enumerate() {
+            thread::sleep(Duration::from_millis(2_500));
+            run.kill(victim);
+            run.wait_for_restart(&[victim]);
+            // Kill at least two nodes, however long a restart takes.
+            if round > 0 && started_at.elapsed() > run_duration(8) {
+                break;
+            }
         }
+        run.finish().expect("a history that can be read");
     }
-    run.finish().expect("a history that can be read");
+
+    /// One node is frozen for longer than an election takes, and another is killed meanwhile. The
+    /// third freeze also outlasts the node lease.
+    #[test]
+    fn a_node_is_frozen_while_another_is_killed_and_no_invariant_is_violated() {
+        let run = CheckedRun::start("a_node_is_frozen", 2);
+        let started_at = Instant::now();
+        let freezes_ms = [2_000, 5_000, 12_000];
+        for (round, (frozen, freeze_ms)) in (0..3).zip(freezes_ms).cycle().enumerate() {
+            let victim = (frozen + 1) % 3;
+            thread::sleep(Duration::from_millis(2_000));
+            run.set_frozen(frozen, true);
+            thread::sleep(Duration::from_millis(freeze_ms / 2));
+            run.kill(victim);
+            thread::sleep(Duration::from_millis(freeze_ms / 2));
+            run.set_frozen(frozen, false);
+            run.wait_for_restart(&[victim]);
+            // Run each freeze at least once, however long the earlier ones take.
+            if round + 1 >= freezes_ms.len() && started_at.elapsed() > run_duration(8) {
+                break;
+            }
+        }
+        run.finish().expect("a history that can be read");
+    }
 }
 
 #[test]

@@ -288,29 +288,34 @@ fn idle_exits_cleanly_on_sigterm() {
     assert_eq!(idle.0.wait().expect("it exits").code(), Some(0));
 }
 
-#[test]
-fn a_cluster_runs_on_ipv6_addresses_with_tls_between_nodes() {
-    let certificates = temporary_dir().expect("a directory");
-    let authority = CertificateAuthority::new("test").expect("a CA");
-    let written = authority.write_tls_dir(certificates.path(), &["::1"], CertificateKind::Server);
-    written.expect("certificates");
-    let mut nodes = Nodes::prepare(3, &trellis_binary().expect("the binary was built"));
-    nodes.set_timers(Timers::Tolerant);
-    for node in 0..3 {
-        let launch = nodes.launch(node);
-        for address in [&mut launch.clients, &mut launch.peers, &mut launch.admin] {
-            address.set_ip(Ipv6Addr::LOCALHOST.into());
+mod ipv6 {
+    use super::*;
+
+    #[test]
+    fn a_cluster_runs_on_ipv6_addresses_with_tls_between_nodes() {
+        let certificates = temporary_dir().expect("a directory");
+        let authority = CertificateAuthority::new("test").expect("a CA");
+        let written =
+            authority.write_tls_dir(certificates.path(), &["::1"], CertificateKind::Server);
+        written.expect("certificates");
+        let mut nodes = Nodes::prepare(3, &trellis_binary().expect("the binary was built"));
+        nodes.set_timers(Timers::Tolerant);
+        for node in 0..3 {
+            let launch = nodes.launch(node);
+            for address in [&mut launch.clients, &mut launch.peers, &mut launch.admin] {
+                address.set_ip(Ipv6Addr::LOCALHOST.into());
+            }
+            launch.flags = vec![
+                "--set=peer_tls=required".to_owned(),
+                "--set=admin_auth=remote".to_owned(),
+                format!("--set=peer_tls_dir={}", certificates.path().display()),
+            ];
         }
-        launch.flags = vec![
-            "--set=peer_tls=required".to_owned(),
-            "--set=admin_auth=remote".to_owned(),
-            format!("--set=peer_tls_dir={}", certificates.path().display()),
-        ];
-    }
-    nodes.start_all();
-    nodes.put_and_reserve(0, 2, "over IPv6");
-    for line in ["upgrade check --wait 30", "member transfer-leader"] {
-        let line = format!("{line} --addr {}", nodes.admin_address(1));
-        expect_output(certificates.path(), &line, 0, "");
+        nodes.start_all();
+        nodes.put_and_reserve(0, 2, "over IPv6");
+        for line in ["upgrade check --wait 30", "member transfer-leader"] {
+            let line = format!("{line} --addr {}", nodes.admin_address(1));
+            expect_output(certificates.path(), &line, 0, "");
+        }
     }
 }

@@ -111,131 +111,137 @@ fn bodies_wait_in_their_group_until_a_late_client_reads_them() {
     );
 }
 
-/// Nodes 0 to 2 form group 0, and nodes 3 to 5 form group 1.
-#[test]
-fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
-    let cluster = Cluster::builder()
-        .timers(Timers::Production)
-        .groups(2)
-        .nodes(3)
-        .start()
-        .expect("the groups become ready");
-    // Any node accepts a placement, even one outside group 0.
-    let placed = place(&cluster, 4, "tenant-a*", "1");
-    assert_eq!(placed.status, 200, "{}", placed.body);
+mod exclusive {
+    use super::*;
 
-    let mut workers: Vec<_> = (0..6)
-        .map(|node| watching_client(&cluster, node, &["tenant-a.mail", "tenant-b.mail"]))
-        .collect();
-    for node in 0..6 {
-        for name in ["tenant-a.mail", "tenant-b.mail"] {
-            let mut producer =
-                Client::for_tube(cluster.address(node), &tube(name)).expect("a client");
-            let put = producer.put(&format!("{name} {node}"), 0).expect("a put");
-            assert_eq!(put.group().0, u16::from(name == "tenant-a.mail"));
+    /// Nodes 0 to 2 form group 0, and nodes 3 to 5 form group 1.
+    #[test]
+    fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
+        let cluster = Cluster::builder()
+            .timers(Timers::Production)
+            .groups(2)
+            .nodes(3)
+            .start()
+            .expect("the groups become ready");
+        // Any node accepts a placement, even one outside group 0.
+        let placed = place(&cluster, 4, "tenant-a*", "1");
+        assert_eq!(placed.status, 200, "{}", placed.body);
+
+        let mut workers: Vec<_> = (0..6)
+            .map(|node| watching_client(&cluster, node, &["tenant-a.mail", "tenant-b.mail"]))
+            .collect();
+        for node in 0..6 {
+            for name in ["tenant-a.mail", "tenant-b.mail"] {
+                let mut producer =
+                    Client::for_tube(cluster.address(node), &tube(name)).expect("a client");
+                let put = producer.put(&format!("{name} {node}"), 0).expect("a put");
+                assert_eq!(put.group().0, u16::from(name == "tenant-a.mail"));
+            }
         }
-    }
-    let mut bodies = Vec::new();
-    for worker in workers.iter_mut().chain(&mut watching_clients(&cluster)) {
-        let (job, body) = worker.reserve(5).expect("a response").expect("a job");
-        worker
-            .expect_reply(&Request::Delete(job), &Reply::Deleted)
-            .expect("deleted");
-        bodies.push(body);
-    }
-    bodies.sort();
-    bodies.dedup();
-    assert_eq!(
-        bodies.len(),
-        12,
-        "each job must be delivered once: {bodies:?}"
-    );
-
-    // A tube that has jobs cannot be reassigned.
-    let mut producer =
-        Client::for_tube(cluster.address(0), &tube("tenant-b.mail")).expect("a client");
-    producer.put("stays", 0).expect("a put");
-    let refused = place(&cluster, 1, "tenant-b*", "1");
-    assert_eq!(refused.status, 409, "{}", refused.body);
-    assert!(refused.body.contains("has 1 job in"), "{}", refused.body);
-    let (job, _) = workers[5]
-        .reserve(5)
-        .expect("a response")
-        .expect("the job is there");
-    workers[5]
-        .expect_reply(&Request::Delete(job), &Reply::Deleted)
-        .expect("deleted");
-
-    // A rule can be removed, unless it does not exist or its tubes have jobs.
-    for (pattern, groups, status) in [
-        ("tenant-b*", "1", 200),
-        ("tenant-b*", "", 200),
-        ("tenant-b*", "", 409),
-    ] {
-        let response = place(&cluster, 2, pattern, groups);
-        assert_eq!(
-            response.status, status,
-            "{pattern} to [{groups}]: {}",
-            response.body
-        );
-    }
-    let mut tenant_a_producer =
-        Client::for_tube(cluster.address(0), &tube("tenant-a.stay")).expect("a client");
-    let job = tenant_a_producer.put("stays", 0).expect("a put");
-    let refused = place(&cluster, 1, "tenant-a*", "");
-    assert_eq!(refused.status, 409, "{}", refused.body);
-    assert!(refused.body.contains("has 1 job in"), "{}", refused.body);
-    for job in [job, tenant_a_producer.put("stays", 0).expect("a put")] {
-        assert_eq!(job.group().0, 1, "the tube stays in group 1");
-        let delete = Request::Delete(job);
-        tenant_a_producer
-            .expect_reply(&delete, &Reply::Deleted)
-            .expect("deleted");
-    }
-
-    let mut two_group_worker = watching_client(&cluster, 1, &["tenant-a.mail", "tenant-b.mail"]);
-
-    // Group 1 loses its majority. Clients can still put and reserve jobs in group 0.
-    cluster.kill(3).expect("killed");
-    cluster.kill(4).expect("killed");
-    let mut longest = Duration::ZERO;
-    for number in 0..200 {
-        let started_at = Instant::now();
-        let put = producer.put(&number.to_string(), 0).expect("no error");
-        longest = longest.max(started_at.elapsed());
-        if number % 20 == 0 {
-            let (job, _) = two_group_worker
-                .reserve(5)
-                .expect("no error")
-                .expect("a job");
-            two_group_worker
+        let mut bodies = Vec::new();
+        for worker in workers.iter_mut().chain(&mut watching_clients(&cluster)) {
+            let (job, body) = worker.reserve(5).expect("a response").expect("a job");
+            worker
                 .expect_reply(&Request::Delete(job), &Reply::Deleted)
                 .expect("deleted");
-        } else {
-            let delete = Request::Delete(put);
-            producer
+            bodies.push(body);
+        }
+        bodies.sort();
+        bodies.dedup();
+        assert_eq!(
+            bodies.len(),
+            12,
+            "each job must be delivered once: {bodies:?}"
+        );
+
+        // A tube that has jobs cannot be reassigned.
+        let mut producer =
+            Client::for_tube(cluster.address(0), &tube("tenant-b.mail")).expect("a client");
+        producer.put("stays", 0).expect("a put");
+        let refused = place(&cluster, 1, "tenant-b*", "1");
+        assert_eq!(refused.status, 409, "{}", refused.body);
+        assert!(refused.body.contains("has 1 job in"), "{}", refused.body);
+        let (job, _) = workers[5]
+            .reserve(5)
+            .expect("a response")
+            .expect("the job is there");
+        workers[5]
+            .expect_reply(&Request::Delete(job), &Reply::Deleted)
+            .expect("deleted");
+
+        // A rule can be removed, unless it does not exist or its tubes have jobs.
+        for (pattern, groups, status) in [
+            ("tenant-b*", "1", 200),
+            ("tenant-b*", "", 200),
+            ("tenant-b*", "", 409),
+        ] {
+            let response = place(&cluster, 2, pattern, groups);
+            assert_eq!(
+                response.status, status,
+                "{pattern} to [{groups}]: {}",
+                response.body
+            );
+        }
+        let mut tenant_a_producer =
+            Client::for_tube(cluster.address(0), &tube("tenant-a.stay")).expect("a client");
+        let job = tenant_a_producer.put("stays", 0).expect("a put");
+        let refused = place(&cluster, 1, "tenant-a*", "");
+        assert_eq!(refused.status, 409, "{}", refused.body);
+        assert!(refused.body.contains("has 1 job in"), "{}", refused.body);
+        for job in [job, tenant_a_producer.put("stays", 0).expect("a put")] {
+            assert_eq!(job.group().0, 1, "the tube stays in group 1");
+            let delete = Request::Delete(job);
+            tenant_a_producer
                 .expect_reply(&delete, &Reply::Deleted)
                 .expect("deleted");
         }
-        thread::sleep(Duration::from_millis(10));
+
+        let mut two_group_worker =
+            watching_client(&cluster, 1, &["tenant-a.mail", "tenant-b.mail"]);
+
+        // Group 1 loses its majority. Clients can still put and reserve jobs in group 0.
+        cluster.kill(3).expect("killed");
+        cluster.kill(4).expect("killed");
+        let mut longest = Duration::ZERO;
+        for number in 0..200 {
+            let started_at = Instant::now();
+            let put = producer.put(&number.to_string(), 0).expect("no error");
+            longest = longest.max(started_at.elapsed());
+            if number % 20 == 0 {
+                let (job, _) = two_group_worker
+                    .reserve(5)
+                    .expect("no error")
+                    .expect("a job");
+                two_group_worker
+                    .expect_reply(&Request::Delete(job), &Reply::Deleted)
+                    .expect("deleted");
+            } else {
+                let delete = Request::Delete(put);
+                producer
+                    .expect_reply(&delete, &Reply::Deleted)
+                    .expect("deleted");
+            }
+            thread::sleep(Duration::from_millis(10));
+        }
+        println!("longest put while the other group was unavailable: {longest:?}");
+        assert_latency_below(longest, Duration::from_secs(1));
+        // A reserve that finds nothing in group 0 must not reply `TIMED_OUT`, because group 1 may
+        // have a job (design 17.5).
+        let poll = Request::ReserveWithTimeout(trellis_types::Seconds(0));
+        assert_eq!(
+            two_group_worker.request(&poll).expect("a response"),
+            Reply::InternalError
+        );
+        let statistics = producer.statistics(&Request::Stats).expect("statistics");
+        assert_eq!(statistics["trellis-silent-groups"], "1");
+        // A worker that connects during the outage still gets the jobs of group 0.
+        producer.put("late", 0).expect("a put");
+        let mut late_worker = watching_client(&cluster, 0, &["tenant-a.mail", "tenant-b.mail"]);
+        late_worker.reserve(5).expect("no error").expect("a job");
+        let mut other =
+            Client::for_tube(cluster.address(0), &tube("tenant-a.mail")).expect("a client");
+        assert!(other.put("lost", 0).is_err(), "group 1 has no majority");
     }
-    println!("longest put while the other group was unavailable: {longest:?}");
-    assert_latency_below(longest, Duration::from_secs(1));
-    // A reserve that finds nothing in group 0 must not reply `TIMED_OUT`, because group 1 may have
-    // a job (design 17.5).
-    let poll = Request::ReserveWithTimeout(trellis_types::Seconds(0));
-    assert_eq!(
-        two_group_worker.request(&poll).expect("a response"),
-        Reply::InternalError
-    );
-    let statistics = producer.statistics(&Request::Stats).expect("statistics");
-    assert_eq!(statistics["trellis-silent-groups"], "1");
-    // A worker that connects during the outage still gets the jobs of group 0.
-    producer.put("late", 0).expect("a put");
-    let mut late_worker = watching_client(&cluster, 0, &["tenant-a.mail", "tenant-b.mail"]);
-    late_worker.reserve(5).expect("no error").expect("a job");
-    let mut other = Client::for_tube(cluster.address(0), &tube("tenant-a.mail")).expect("a client");
-    assert!(other.put("lost", 0).is_err(), "group 1 has no majority");
 }
 
 fn watching_clients(cluster: &Cluster) -> Vec<Client> {

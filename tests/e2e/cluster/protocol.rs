@@ -110,17 +110,114 @@ fn start_node(binary: &Path, flags: &[String]) -> io::Result<Server> {
     })
 }
 
-#[test]
-fn debians_beanstalkd_conforms() {
-    assert_conforms(&Backend {
-        name: "Debian's beanstalkd".into(),
-        server_kind: installed_beanstalkd(),
-        // Without addresses, each script gets its own server. In beanstalkd 1.12, busy clients
-        // disturb the timers of other clients.
-        addresses: Vec::new(),
-        start_server: Some(Box::new(start_beanstalkd)),
-        late_tolerance: late_tolerance(),
-    });
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn debians_beanstalkd_conforms() {
+        assert_conforms(&Backend {
+            name: "Debian's beanstalkd".into(),
+            server_kind: installed_beanstalkd(),
+            // Without addresses, each script gets its own server. In beanstalkd 1.12, busy clients
+            // disturb the timers of other clients.
+            addresses: Vec::new(),
+            start_server: Some(Box::new(start_beanstalkd)),
+            late_tolerance: late_tolerance(),
+        });
+    }
+
+    #[test]
+    fn a_cluster_conforms_with_clients_on_different_nodes() {
+        let cluster = Cluster::builder()
+            .nodes(3)
+            .start()
+            .expect("the cluster becomes ready");
+        assert_conforms(&Backend {
+            name: "three nodes, clients on different nodes".into(),
+            server_kind: ServerKind::Trellis,
+            addresses: (0..3).map(|node| cluster.address(node)).collect(),
+            start_server: None,
+            late_tolerance: late_tolerance(),
+        });
+    }
+
+    /// An exemption in `tests/protocol/exempt.txt` gives the reason why an edge case has no script.
+    #[test]
+    fn every_edge_case_has_a_script_or_an_exemption() {
+        let covered: BTreeSet<u32> = load_scripts()
+            .iter()
+            .flat_map(|script| script.edges.clone())
+            .collect();
+        let exempt = fs::read_to_string(repository_path("tests/protocol/exempt.txt"))
+            .expect("the exemptions");
+        let exempt: BTreeMap<u32, &str> = exempt
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+            .map(|line| {
+                let (edge, reason) = line.split_once(": ").expect("`number: reason`");
+                (edge.parse().expect("a number"), reason)
+            })
+            .collect();
+        let uncovered: Vec<u32> = (1..=EDGE_CASES)
+            .filter(|n| !covered.contains(n) && !exempt.contains_key(n))
+            .collect();
+        assert!(
+            uncovered.is_empty(),
+            "no script covers the edge cases {uncovered:?}"
+        );
+        let both: Vec<_> = exempt
+            .keys()
+            .filter(|edge| covered.contains(edge))
+            .collect();
+        assert!(both.is_empty(), "both covered and exempt: {both:?}");
+    }
+
+    /// Prints every difference from beanstalkd that the scripts mark, and checks that
+    /// `docs/reference/beanstalkd-compatibility.md` lists each with the same reason.
+    #[test]
+    fn compat_lists_every_difference_with_its_reason() {
+        let scripts = load_scripts();
+        let all: BTreeSet<&Difference> = scripts
+            .iter()
+            .flat_map(|script| &script.differences)
+            .collect();
+        let mut reasons: BTreeMap<&str, &Difference> = BTreeMap::new();
+        for difference in &all {
+            if difference.reason.is_empty() {
+                continue;
+            }
+            let before = reasons.insert(&difference.name, difference);
+            assert!(before.is_none(), "{} has two reasons", difference.name);
+        }
+        for difference in &all {
+            assert!(
+                reasons.contains_key(&*difference.name),
+                "{} has no reason",
+                difference.name
+            );
+        }
+        let compat = fs::read_to_string(repository_path(
+            "docs/reference/beanstalkd-compatibility.md",
+        ))
+        .expect("docs/reference/beanstalkd-compatibility.md");
+        let mut missing = Vec::new();
+        for difference in reasons.values() {
+            let kind = match difference.kind {
+                DifferenceKind::Deliberate => "deliberate",
+                DifferenceKind::Version => "version",
+            };
+            let row = format!("- {}.", difference.reason);
+            println!("{kind} {} {row}", difference.name);
+            if !compat.contains(&row) {
+                missing.push(row);
+            }
+        }
+        assert!(
+            missing.is_empty(),
+            "docs/reference/beanstalkd-compatibility.md lacks:\n{}",
+            missing.join("\n")
+        );
+    }
 }
 
 #[test]
@@ -177,34 +274,28 @@ fn one_node_conforms_over_tls() {
     });
 }
 
-#[test]
-fn a_cluster_conforms_through_a_follower() {
-    let cluster = Cluster::builder()
-        .nodes(3)
-        .start()
-        .expect("the cluster becomes ready");
-    assert_conforms(&Backend {
-        name: "three nodes through a follower".into(),
-        server_kind: ServerKind::Trellis,
-        addresses: vec![cluster.address(1)],
-        start_server: None,
-        late_tolerance: late_tolerance(),
-    });
-}
+mod nightly {
+    use super::*;
 
-#[test]
-fn a_cluster_conforms_with_clients_on_different_nodes() {
-    let cluster = Cluster::builder()
-        .nodes(3)
-        .start()
-        .expect("the cluster becomes ready");
-    assert_conforms(&Backend {
-        name: "three nodes, clients on different nodes".into(),
-        server_kind: ServerKind::Trellis,
-        addresses: (0..3).map(|node| cluster.address(node)).collect(),
-        start_server: None,
-        late_tolerance: late_tolerance(),
-    });
+    #[test]
+    fn a_cluster_conforms_through_a_follower() {
+        let cluster = Cluster::builder()
+            .nodes(3)
+            .start()
+            .expect("the cluster becomes ready");
+        assert_conforms(&Backend {
+            name: "three nodes through a follower".into(),
+            server_kind: ServerKind::Trellis,
+            addresses: vec![cluster.address(1)],
+            start_server: None,
+            late_tolerance: late_tolerance(),
+        });
+    }
+
+    #[test]
+    fn a_sharded_cluster_conforms_with_all_tubes_in_the_second_group() {
+        assert_two_groups_conform("two groups, all tubes in the second", &[("*", "1")]);
+    }
 }
 
 #[test]
@@ -258,11 +349,6 @@ fn assert_two_groups_conform(name: &str, rules: &[(&str, &str)]) {
     });
 }
 
-#[test]
-fn a_sharded_cluster_conforms_with_all_tubes_in_the_second_group() {
-    assert_two_groups_conform("two groups, all tubes in the second", &[("*", "1")]);
-}
-
 /// The rules distribute the tubes by a hash of their names, so both groups get some.
 #[test]
 fn a_sharded_cluster_conforms_with_tubes_spread_over_both_groups() {
@@ -274,82 +360,4 @@ fn a_sharded_cluster_conforms_with_tubes_spread_over_both_groups() {
     let patterns: BTreeSet<String> = stems.map(|(stem, _)| format!("{stem}.*")).collect();
     let rules: Vec<_> = patterns.iter().map(|pattern| (&**pattern, "0,1")).collect();
     assert_two_groups_conform("two groups, every second tube in the second", &rules);
-}
-
-/// An exemption in `tests/protocol/exempt.txt` gives the reason why an edge case has no script.
-#[test]
-fn every_edge_case_has_a_script_or_an_exemption() {
-    let covered: BTreeSet<u32> = load_scripts()
-        .iter()
-        .flat_map(|script| script.edges.clone())
-        .collect();
-    let exempt =
-        fs::read_to_string(repository_path("tests/protocol/exempt.txt")).expect("the exemptions");
-    let exempt: BTreeMap<u32, &str> = exempt
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .map(|line| {
-            let (edge, reason) = line.split_once(": ").expect("`number: reason`");
-            (edge.parse().expect("a number"), reason)
-        })
-        .collect();
-    let uncovered: Vec<u32> = (1..=EDGE_CASES)
-        .filter(|n| !covered.contains(n) && !exempt.contains_key(n))
-        .collect();
-    assert!(
-        uncovered.is_empty(),
-        "no script covers the edge cases {uncovered:?}"
-    );
-    let both: Vec<_> = exempt
-        .keys()
-        .filter(|edge| covered.contains(edge))
-        .collect();
-    assert!(both.is_empty(), "both covered and exempt: {both:?}");
-}
-
-/// Prints every difference from beanstalkd that the scripts mark, and checks that
-/// `docs/reference/beanstalkd-compatibility.md` lists each with the same reason.
-#[test]
-fn compat_lists_every_difference_with_its_reason() {
-    let scripts = load_scripts();
-    let all: BTreeSet<&Difference> = scripts
-        .iter()
-        .flat_map(|script| &script.differences)
-        .collect();
-    let mut reasons: BTreeMap<&str, &Difference> = BTreeMap::new();
-    for difference in &all {
-        if difference.reason.is_empty() {
-            continue;
-        }
-        let before = reasons.insert(&difference.name, difference);
-        assert!(before.is_none(), "{} has two reasons", difference.name);
-    }
-    for difference in &all {
-        assert!(
-            reasons.contains_key(&*difference.name),
-            "{} has no reason",
-            difference.name
-        );
-    }
-    let compat = fs::read_to_string(repository_path(
-        "docs/reference/beanstalkd-compatibility.md",
-    ))
-    .expect("docs/reference/beanstalkd-compatibility.md");
-    let mut missing = Vec::new();
-    for difference in reasons.values() {
-        let kind = match difference.kind {
-            DifferenceKind::Deliberate => "deliberate",
-            DifferenceKind::Version => "version",
-        };
-        let row = format!("- {}.", difference.reason);
-        println!("{kind} {} {row}", difference.name);
-        if !compat.contains(&row) {
-            missing.push(row);
-        }
-    }
-    assert!(
-        missing.is_empty(),
-        "docs/reference/beanstalkd-compatibility.md lacks:\n{}",
-        missing.join("\n")
-    );
 }

@@ -245,7 +245,11 @@ fn a_job_that_outlasts_the_drain_of_a_removal_stays_reserved() {
     assert_job_outlasts_removal(|_, _| {});
 }
 
-#[test]
-fn the_jobs_of_an_unreachable_member_outlast_its_removal() {
-    assert_job_outlasts_removal(|nodes, victim| nodes.signal(victim, Signal::STOP));
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn the_jobs_of_an_unreachable_member_outlast_its_removal() {
+        assert_job_outlasts_removal(|nodes, victim| nodes.signal(victim, Signal::STOP));
+    }
 }

@@ -56,86 +56,94 @@ impl Certificates {
     }
 }
 
-/// Restarts the nodes one at a time, first with `peer_tls` set to `both` and then to `required`.
-/// With `TRELLIS_ROUNDS=2` it also switches back.
-#[test]
-fn a_cluster_switches_to_tls_under_load() {
-    let certificates = Certificates::new();
-    let mut nodes = Nodes::start(3);
-    let mut modes = vec!["both", "required"];
-    if rounds(1) > 1 {
-        modes.extend(["both", "off"]);
-    }
-    for mode in modes {
-        for node in 0..3 {
-            let others: Vec<_> = (0..3)
-                .filter(|other| *other != node)
-                .map(|other| nodes.address(other))
-                .collect();
-            let load = Load::start(&others, &format!("{mode}-{node}"), 2, 2).expect("clients");
-            load.wait_for_puts(20);
-            nodes.stop(node);
-            certificates.configure(&mut nodes, node, mode);
-            nodes.start_node(node);
-            nodes.wait_until_ready();
-            load.wait_for_puts(20);
-            let ledger = load.finish();
-            ledger.assert_no_error();
-            ledger.assert_each_delivered_once();
+mod under_load {
+    use super::*;
+
+    /// Restarts the nodes one at a time, first with `peer_tls` set to `both` and then to
+    /// `required`. With `TRELLIS_ROUNDS=2` it also switches back.
+    #[test]
+    fn a_cluster_switches_to_tls_under_load() {
+        let certificates = Certificates::new();
+        let mut nodes = Nodes::start(3);
+        let mut modes = vec!["both", "required"];
+        if rounds(1) > 1 {
+            modes.extend(["both", "off"]);
         }
-        wait_until("all members to report the TLS mode", || {
-            let status = nodes.status(0);
-            let members = status["members"].as_array().cloned().unwrap_or_default();
-            let hint = status["peer_tls_next"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned();
-            let hint_matches = match mode {
-                "both" => hint.starts_with("all nodes use TLS"),
-                _ => hint.is_empty(),
-            };
-            if hint_matches && members.iter().all(|member| member["peer_tls"] == mode) {
-                Ok(())
-            } else {
-                Err(status)
+        for mode in modes {
+            for node in 0..3 {
+                let others: Vec<_> = (0..3)
+                    .filter(|other| *other != node)
+                    .map(|other| nodes.address(other))
+                    .collect();
+                let load = Load::start(&others, &format!("{mode}-{node}"), 2, 2).expect("clients");
+                load.wait_for_puts(20);
+                nodes.stop(node);
+                certificates.configure(&mut nodes, node, mode);
+                nodes.start_node(node);
+                nodes.wait_until_ready();
+                load.wait_for_puts(20);
+                let ledger = load.finish();
+                ledger.assert_no_error();
+                ledger.assert_each_delivered_once();
             }
-        });
+            wait_until("all members to report the TLS mode", || {
+                let status = nodes.status(0);
+                let members = status["members"].as_array().cloned().unwrap_or_default();
+                let hint = status["peer_tls_next"]
+                    .as_str()
+                    .unwrap_or_default()
+                    .to_owned();
+                let hint_matches = match mode {
+                    "both" => hint.starts_with("all nodes use TLS"),
+                    _ => hint.is_empty(),
+                };
+                if hint_matches && members.iter().all(|member| member["peer_tls"] == mode) {
+                    Ok(())
+                } else {
+                    Err(status)
+                }
+            });
+        }
     }
 }
 
-/// The API uses the certificate in `tls_dir`. `trellis queues` works over HTTPS, and plain HTTP is
-/// refused.
-#[test]
-fn the_api_accepts_only_tls_when_it_is_required() {
-    let certificates = Certificates::new();
-    let program = trellis_testkit::process::trellis_binary().expect("the binary was built");
-    let mut nodes = Nodes::prepare(1, &program);
-    let clients = nodes.address(0);
-    let api = SocketAddr::from((clients.ip(), clients.port() + 3));
-    let dir = certificates.node_dir(0).display().to_string();
-    let settings = [
-        ("TRELLIS_TLS_DIR", dir.clone()),
-        ("TRELLIS_API_TLS", "required".to_owned()),
-        ("TRELLIS_API_LISTEN", api.to_string()),
-    ];
-    let settings = settings.map(|(name, value)| (name.to_owned(), value));
-    nodes.launch(0).variables = settings.to_vec();
-    nodes.start_all();
-    let create = |address: &str| {
-        let output = Command::new(&program)
-            .args(["queues", "create", "q", "--api", address, "--ca"])
-            .arg(format!("{dir}/ca.crt"))
-            .output();
-        output.expect("the command starts").status.success()
-    };
-    assert!(create(&format!("https://{api}")));
-    assert!(!create(&format!("http://{api}")));
-    let timeout = Duration::from_secs(10);
-    let plain = http_request(api, "GET", "/v1/queues", "", timeout).expect("a response");
-    assert!(
-        plain.status == 400 && plain.body.contains("requires TLS"),
-        "{plain:?}"
-    );
+mod smoke {
+    use super::*;
+
+    /// The API uses the certificate in `tls_dir`. `trellis queues` works over HTTPS, and plain HTTP
+    /// is refused.
+    #[test]
+    fn the_api_accepts_only_tls_when_it_is_required() {
+        let certificates = Certificates::new();
+        let program = trellis_testkit::process::trellis_binary().expect("the binary was built");
+        let mut nodes = Nodes::prepare(1, &program);
+        let clients = nodes.address(0);
+        let api = SocketAddr::from((clients.ip(), clients.port() + 3));
+        let dir = certificates.node_dir(0).display().to_string();
+        let settings = [
+            ("TRELLIS_TLS_DIR", dir.clone()),
+            ("TRELLIS_API_TLS", "required".to_owned()),
+            ("TRELLIS_API_LISTEN", api.to_string()),
+        ];
+        let settings = settings.map(|(name, value)| (name.to_owned(), value));
+        nodes.launch(0).variables = settings.to_vec();
+        nodes.start_all();
+        let create = |address: &str| {
+            let output = Command::new(&program)
+                .args(["queues", "create", "q", "--api", address, "--ca"])
+                .arg(format!("{dir}/ca.crt"))
+                .output();
+            output.expect("the command starts").status.success()
+        };
+        assert!(create(&format!("https://{api}")));
+        assert!(!create(&format!("http://{api}")));
+        let timeout = Duration::from_secs(10);
+        let plain = http_request(api, "GET", "/v1/queues", "", timeout).expect("a response");
+        assert!(
+            plain.status == 400 && plain.body.contains("requires TLS"),
+            "{plain:?}"
+        );
+    }
 }
 
 /// Node 2 restarts without TLS, and then with a certificate from another CA. The other nodes keep

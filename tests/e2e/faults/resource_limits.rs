@@ -143,31 +143,56 @@ fn puts_are_refused_before_small_disks_are_full() {
     restart_and_empty(&mut machines, &jobs);
 }
 
-#[test]
-fn history_is_deleted_to_make_space_for_jobs() {
-    let binary = trellis_binary().expect("the binary was built");
-    let mut machines = ResourceLimitedCluster::with_disks(&binary, [256; 3]).expect("machines");
-    let api = user_at(ResourceLimitedCluster::api_address(&machines.nodes));
-    api.expect_ok("PUT", "/queues/default", json!({"history_s": 3_600}));
-    let history =
-        || api.expect_ok("GET", "/queues/default/search?id=1", Value::Null)["history"].take();
-    // Write more history than the disks can hold. No put may be refused.
-    for _ in 0..80 {
-        let jobs = put_batch(&machines, 0, 16 * 1024).expect("a node");
-        assert_eq!(jobs.len(), BATCH_JOBS, "{}", history());
-        delete(&machines, 0, &jobs);
+mod nightly {
+    use super::*;
+
+    #[test]
+    fn history_is_deleted_to_make_space_for_jobs() {
+        let binary = trellis_binary().expect("the binary was built");
+        let mut machines = ResourceLimitedCluster::with_disks(&binary, [256; 3]).expect("machines");
+        let api = user_at(ResourceLimitedCluster::api_address(&machines.nodes));
+        api.expect_ok("PUT", "/queues/default", json!({"history_s": 3_600}));
+        let history =
+            || api.expect_ok("GET", "/queues/default/search?id=1", Value::Null)["history"].take();
+        // Write more history than the disks can hold. No put may be refused.
+        for _ in 0..80 {
+            let jobs = put_batch(&machines, 0, 16 * 1024).expect("a node");
+            assert_eq!(jobs.len(), BATCH_JOBS, "{}", history());
+            delete(&machines, 0, &jobs);
+        }
+        let history_bytes = history()["bytes"].as_u64().expect("a size") as usize;
+        assert!(
+            (2 * MIB..64 * MIB).contains(&history_bytes),
+            "{history_bytes}"
+        );
+        let jobs = fill_to(&machines, 136 * MIB);
+        wait_until("the history to be discarded", || {
+            let history = history();
+            (history["bytes"] == 0).then_some(()).ok_or(history)
+        });
+        restart_and_empty(&mut machines, &jobs);
     }
-    let history_bytes = history()["bytes"].as_u64().expect("a size") as usize;
-    assert!(
-        (2 * MIB..64 * MIB).contains(&history_bytes),
-        "{history_bytes}"
-    );
-    let jobs = fill_to(&machines, 136 * MIB);
-    wait_until("the history to be discarded", || {
-        let history = history();
-        (history["bytes"] == 0).then_some(()).ok_or(history)
-    });
-    restart_and_empty(&mut machines, &jobs);
+
+    /// An excluded node accepts no log entries, so it does not learn in the normal way that the
+    /// jobs on its disk have been deleted.
+    #[test]
+    fn the_smallest_disk_rejoins_after_its_jobs_are_deleted() {
+        let binary = trellis_binary().expect("the binary was built");
+        let mut machines =
+            ResourceLimitedCluster::with_disks(&binary, [1_024, 1_024, 256]).expect("machines");
+        let mut jobs = Vec::new();
+        loop {
+            let status = machines.nodes.status(2);
+            if status["left_out"] == true {
+                break;
+            }
+            assert!(jobs.len() * 16 * 1024 < 300 * MIB, "{status}");
+            jobs.extend(put_batch(&machines, 0, 16 * 1024).expect("a node with free space"));
+        }
+        delete(&machines, 1, &jobs);
+        machines.nodes.wait_until_ready();
+        assert_all_running(&mut machines);
+    }
 }
 
 /// The node's disk has no space for a snapshot in addition to its state, so the leader must keep
@@ -287,25 +312,4 @@ fn a_brief_shortage_of_disk_space_disconnects_no_client() {
             .expect_reply(&Request::Delete(jobs[1]), &Reply::Deleted)
             .expect("a delete after it");
     }
-}
-
-/// An excluded node accepts no log entries, so it does not learn in the normal way that the jobs on
-/// its disk have been deleted.
-#[test]
-fn the_smallest_disk_rejoins_after_its_jobs_are_deleted() {
-    let binary = trellis_binary().expect("the binary was built");
-    let mut machines =
-        ResourceLimitedCluster::with_disks(&binary, [1_024, 1_024, 256]).expect("machines");
-    let mut jobs = Vec::new();
-    loop {
-        let status = machines.nodes.status(2);
-        if status["left_out"] == true {
-            break;
-        }
-        assert!(jobs.len() * 16 * 1024 < 300 * MIB, "{status}");
-        jobs.extend(put_batch(&machines, 0, 16 * 1024).expect("a node with free space"));
-    }
-    delete(&machines, 1, &jobs);
-    machines.nodes.wait_until_ready();
-    assert_all_running(&mut machines);
 }

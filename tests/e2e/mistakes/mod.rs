@@ -32,18 +32,26 @@ const THREADS: usize = 4;
 /// How long a command that should succeed is repeated. A guard may refuse during an election.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(15);
 
-#[test]
-fn as_the_nodes_user_no_command_loses_jobs() {
-    check_all(situation::SAME_USER);
+mod own_user {
+    use super::*;
+
+    #[test]
+    fn as_the_nodes_user_no_command_loses_jobs() {
+        check_all(situation::SAME_USER);
+    }
 }
 
-#[test]
-fn as_another_user_no_command_loses_jobs() {
-    assert!(
-        rustix::process::geteuid().is_root(),
-        "only root can switch to another user"
-    );
-    check_all(situation::OTHER_USER);
+mod another_user {
+    use super::*;
+
+    #[test]
+    fn as_another_user_no_command_loses_jobs() {
+        assert!(
+            rustix::process::geteuid().is_root(),
+            "only root can switch to another user"
+        );
+        check_all(situation::OTHER_USER);
+    }
 }
 
 fn check_all(situations: &[Situation]) {

@@ -101,15 +101,19 @@ fn total_jobs(address: SocketAddr) -> String {
     wait_until("statistics", || stats(address))["total-jobs"].clone()
 }
 
-#[test]
-fn clients_notice_no_killed_leader() {
-    let mut nodes = Nodes::start(3);
-    let mut application = Application::start(&nodes);
-    let leader = nodes.leader();
-    application.send_puts();
-    nodes.kill(leader);
-    application.finish();
-    assert_eq!(total_jobs(application.proxy.address), "6");
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn clients_notice_no_killed_leader() {
+        let mut nodes = Nodes::start(3);
+        let mut application = Application::start(&nodes);
+        let leader = nodes.leader();
+        application.send_puts();
+        nodes.kill(leader);
+        application.finish();
+        assert_eq!(total_jobs(application.proxy.address), "6");
+    }
 }
 
 #[test]
@@ -146,24 +150,49 @@ fn a_rolling_restart_does_not_wait_for_running_jobs() {
     );
 }
 
-#[test]
-fn release_ce5ddb2_and_this_one_resume_the_sessions_of_both_proxies() {
-    check_sessions_beside(Release::V0_6);
+mod release_fbe9db4 {
+    use super::*;
+
+    #[test]
+    fn and_this_one_resume_the_sessions_of_both_proxies() {
+        check_sessions_beside(Release::V0_7);
+    }
 }
 
-#[test]
-fn release_0a92129_and_this_one_resume_the_sessions_of_both_proxies() {
-    check_sessions_beside(Release::V0_5);
+mod release_ce5ddb2 {
+    use super::*;
+
+    #[test]
+    fn and_this_one_resume_the_sessions_of_both_proxies() {
+        check_sessions_beside(Release::V0_6);
+    }
 }
 
-#[test]
-fn release_7a32837_and_this_one_resume_the_sessions_of_both_proxies() {
-    check_sessions_beside(Release::V0_4);
+mod release_0a92129 {
+    use super::*;
+
+    #[test]
+    fn and_this_one_resume_the_sessions_of_both_proxies() {
+        check_sessions_beside(Release::V0_5);
+    }
 }
 
-#[test]
-fn release_fdfd316_and_this_one_resume_the_sessions_of_both_proxies() {
-    check_sessions_beside(Release::V0_3);
+mod release_7a32837 {
+    use super::*;
+
+    #[test]
+    fn and_this_one_resume_the_sessions_of_both_proxies() {
+        check_sessions_beside(Release::V0_4);
+    }
+}
+
+mod release_fdfd316 {
+    use super::*;
+
+    #[test]
+    fn and_this_one_resume_the_sessions_of_both_proxies() {
+        check_sessions_beside(Release::V0_3);
+    }
 }
 
 /// Checks that proxied sessions survive a rolling upgrade from `release` to the current build, and

@@ -154,72 +154,76 @@ impl SharedCluster {
     }
 }
 
-#[test]
-fn proxies_keep_the_rights_of_their_certificates_through_a_failover_on_two_shards() {
-    let entry = |team| {
-        format!(
-            "[[client]]\nname = '{team}'\ncertificate = '{team}.jobs.example.com'\nrights = ['admin:{team}-*']\n"
-        )
-    };
-    let mut cluster = SharedCluster::start(
-        &(entry("shop") + &entry("billing")),
-        &["shop-far", "billing-far"],
-        [0, 0],
-    );
-    let ([near, far], [shop, billing]) = (&mut cluster.shards, &cluster.proxies);
-    let mut teams =
-        [(&shop, &billing, "shop"), (&billing, &shop, "billing")].map(|(own, other, team)| {
-            let far_tube = format!("{team}-far");
-            let far_job = client(own.address, &far_tube).put("job", 0).expect("a job");
-            (
-                busy_worker(own.address, &format!("{team}-near")),
-                far_job,
-                client(other.address, &far_tube),
-            )
-        });
+mod node_failure {
+    use super::*;
 
-    // Kill each node in turn, so that every proxied session has to fail over at least once.
-    for node in 0..3 {
-        near.kill(node);
-        for ((worker, job), far_job, outsider) in &mut teams {
-            for job in [*job, *far_job] {
+    #[test]
+    fn proxies_keep_the_rights_of_their_certificates_through_a_failover_on_two_shards() {
+        let entry = |team| {
+            format!(
+                "[[client]]\nname = '{team}'\ncertificate = '{team}.jobs.example.com'\nrights = ['admin:{team}-*']\n"
+            )
+        };
+        let mut cluster = SharedCluster::start(
+            &(entry("shop") + &entry("billing")),
+            &["shop-far", "billing-far"],
+            [0, 0],
+        );
+        let ([near, far], [shop, billing]) = (&mut cluster.shards, &cluster.proxies);
+        let mut teams =
+            [(&shop, &billing, "shop"), (&billing, &shop, "billing")].map(|(own, other, team)| {
+                let far_tube = format!("{team}-far");
+                let far_job = client(own.address, &far_tube).put("job", 0).expect("a job");
+                (
+                    busy_worker(own.address, &format!("{team}-near")),
+                    far_job,
+                    client(other.address, &far_tube),
+                )
+            });
+
+        // Kill each node in turn, so that every proxied session has to fail over at least once.
+        for node in 0..3 {
+            near.kill(node);
+            for ((worker, job), far_job, outsider) in &mut teams {
+                for job in [*job, *far_job] {
+                    outsider
+                        .expect_reply(&Request::Peek(job), &Reply::NotFound)
+                        .expect("a refusal");
+                    outsider
+                        .expect_reply(&Request::Delete(job), &Reply::NotFound)
+                        .expect("a refusal");
+                }
                 outsider
-                    .expect_reply(&Request::Peek(job), &Reply::NotFound)
+                    .expect_reply(&put("x"), &Reply::UnknownCommand)
                     .expect("a refusal");
-                outsider
-                    .expect_reply(&Request::Delete(job), &Reply::NotFound)
-                    .expect("a refusal");
+                assert!(matches!(
+                    worker.request(&Request::Peek(*far_job)),
+                    Ok(Reply::Found { .. })
+                ));
+                worker
+                    .expect_reply(&Request::Delete(*job), &Reply::Deleted)
+                    .expect("its own job");
+                *job = put_and_reserve(worker);
             }
-            outsider
-                .expect_reply(&put("x"), &Reply::UnknownCommand)
-                .expect("a refusal");
-            assert!(matches!(
-                worker.request(&Request::Peek(*far_job)),
-                Ok(Reply::Found { .. })
-            ));
-            worker
-                .expect_reply(&Request::Delete(*job), &Reply::Deleted)
-                .expect("its own job");
-            *job = put_and_reserve(worker);
+            near.start_node(node);
+            near.wait_until_ready();
         }
-        near.start_node(node);
-        near.wait_until_ready();
+        let line = r#""billing" (127.0.0.1, certificate "billing.jobs.example.com") lacks the permission read:shop-far"#;
+        wait_until("the refusal in the log", || {
+            let logs = [0, 1, 2].map(|node| far.log(node)).concat();
+            logs.contains(line).then_some(()).ok_or(logs)
+        });
+        let scrape = |node| {
+            http_request_with_headers(far.admin_address(node), "GET", "/metrics", &[], "", TIMEOUT)
+                .expect("metrics")
+                .body
+        };
+        let series = r#"trellis_refused_commands_total{client="shop",permission="produce"}"#;
+        assert!(
+            (0..3).any(|node| scrape(node).contains(series)),
+            "no {series}"
+        );
     }
-    let line = r#""billing" (127.0.0.1, certificate "billing.jobs.example.com") lacks the permission read:shop-far"#;
-    wait_until("the refusal in the log", || {
-        let logs = [0, 1, 2].map(|node| far.log(node)).concat();
-        logs.contains(line).then_some(()).ok_or(logs)
-    });
-    let scrape = |node| {
-        http_request_with_headers(far.admin_address(node), "GET", "/metrics", &[], "", TIMEOUT)
-            .expect("metrics")
-            .body
-    };
-    let series = r#"trellis_refused_commands_total{client="shop",permission="produce"}"#;
-    assert!(
-        (0..3).any(|node| scrape(node).contains(series)),
-        "no {series}"
-    );
 }
 
 #[test]

@@ -10,27 +10,53 @@ use trellis_testkit::{
     wait_until,
 };
 
-#[test]
-fn release_ce5ddb2_as_leader_is_replaced_by_a_fast_election() {
-    let (old, new) = (Release::V0_6.binary(), trellis_binary().expect("a binary"));
-    for (candidate, voter) in [(&new, &new), (&new, &old), (&old, &new)] {
-        check_election(&old, candidate, voter);
+mod release_fbe9db4 {
+    use super::*;
+
+    #[test]
+    fn as_leader_is_replaced_by_a_fast_election() {
+        check_old_leader(Release::V0_7);
+    }
+
+    #[test]
+    fn as_follower_replaces_a_new_leader_by_a_fast_election() {
+        check_new_leader(Release::V0_7);
     }
 }
 
-#[test]
-fn release_ce5ddb2_as_follower_replaces_a_new_leader_by_a_fast_election() {
-    let (old, new) = (Release::V0_6.binary(), trellis_binary().expect("a binary"));
+mod release_ce5ddb2 {
+    use super::*;
+
+    #[test]
+    fn as_leader_is_replaced_by_a_fast_election() {
+        check_old_leader(Release::V0_6);
+    }
+
+    #[test]
+    fn as_follower_replaces_a_new_leader_by_a_fast_election() {
+        check_new_leader(Release::V0_6);
+    }
+}
+
+fn check_old_leader(release: Release) {
+    let (old, new) = (release.binary(), trellis_binary().expect("a binary"));
+    for (candidate, voter) in [(&new, &new), (&new, &old), (&old, &new)] {
+        check_election(release, &old, candidate, voter);
+    }
+}
+
+fn check_new_leader(release: Release) {
+    let (old, new) = (release.binary(), trellis_binary().expect("a binary"));
     for (candidate, voter) in [(&old, &old), (&new, &old), (&old, &new)] {
-        check_election(&new, candidate, voter);
+        check_election(release, &new, candidate, voter);
     }
 }
 
 /// Kills the leader, and asserts that a fast election replaces it in the next term. The follower
 /// that runs `candidate` campaigns, unless the other one alone has the leader's last entry.
-fn check_election(leader: &Path, candidate: &Path, voter: &Path) {
+fn check_election(release: Release, leader: &Path, candidate: &Path, voter: &Path) {
     println!("leader {leader:?}, candidate {candidate:?}, voter {voter:?}");
-    let mut nodes = Nodes::prepare(3, &Release::V0_6.binary());
+    let mut nodes = Nodes::prepare(3, &release.binary());
     nodes.start_all();
     // Among equal logs, the highest ID campaigns.
     let mut followers = [1, 2];

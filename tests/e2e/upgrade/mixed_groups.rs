@@ -23,64 +23,102 @@ use tungstenite::{Message, WebSocket};
 /// and with them its idempotency fingerprint.
 const SEND: &str = r#"{ "priority" : 7,  "body" : {"z": 1.50, "a": "\u0041"} }"#;
 
-#[test]
-fn release_ce5ddb2_serves_every_route_after_only_group_0_is_upgraded() {
-    check_upgrade_of(Release::V0_6, 0);
+mod release_fbe9db4 {
+    use super::*;
+
+    #[test]
+    fn serves_every_route_after_only_group_0_is_upgraded() {
+        check_upgrade_of(Release::V0_7, 0);
+    }
+
+    #[test]
+    fn serves_every_route_after_only_group_1_is_upgraded() {
+        check_upgrade_of(Release::V0_7, 1);
+    }
 }
 
-#[test]
-fn release_ce5ddb2_serves_every_route_after_only_group_1_is_upgraded() {
-    check_upgrade_of(Release::V0_6, 1);
+mod release_ce5ddb2 {
+    use super::*;
+
+    #[test]
+    fn serves_every_route_after_only_group_0_is_upgraded() {
+        check_upgrade_of(Release::V0_6, 0);
+    }
+
+    #[test]
+    fn serves_every_route_after_only_group_1_is_upgraded() {
+        check_upgrade_of(Release::V0_6, 1);
+    }
 }
 
-#[test]
-fn release_0a92129_serves_every_route_after_only_group_0_is_upgraded() {
-    check_upgrade_of(Release::V0_5, 0);
+mod release_0a92129 {
+    use super::*;
+
+    #[test]
+    fn serves_every_route_after_only_group_0_is_upgraded() {
+        check_upgrade_of(Release::V0_5, 0);
+    }
+
+    #[test]
+    fn serves_every_route_after_only_group_1_is_upgraded() {
+        check_upgrade_of(Release::V0_5, 1);
+    }
 }
 
-#[test]
-fn release_0a92129_serves_every_route_after_only_group_1_is_upgraded() {
-    check_upgrade_of(Release::V0_5, 1);
+mod release_7a32837 {
+    use super::*;
+
+    #[test]
+    fn serves_every_route_after_only_group_0_is_upgraded() {
+        check_upgrade_of(Release::V0_4, 0);
+    }
+
+    #[test]
+    fn serves_every_route_after_only_group_1_is_upgraded() {
+        check_upgrade_of(Release::V0_4, 1);
+    }
 }
 
-#[test]
-fn release_7a32837_serves_every_route_after_only_group_0_is_upgraded() {
-    check_upgrade_of(Release::V0_4, 0);
+mod release_fdfd316 {
+    use super::*;
+
+    #[test]
+    fn serves_every_route_after_only_group_0_is_upgraded() {
+        check_upgrade_of(Release::V0_3, 0);
+    }
+
+    #[test]
+    fn serves_every_route_after_only_group_1_is_upgraded() {
+        check_upgrade_of(Release::V0_3, 1);
+    }
 }
 
-#[test]
-fn release_7a32837_serves_every_route_after_only_group_1_is_upgraded() {
-    check_upgrade_of(Release::V0_4, 1);
+mod release_1a58b01 {
+    use super::*;
+
+    #[test]
+    fn serves_every_route_after_only_group_0_is_upgraded() {
+        check_upgrade_of(Release::V0_2, 0);
+    }
+
+    #[test]
+    fn serves_every_route_after_only_group_1_is_upgraded() {
+        check_upgrade_of(Release::V0_2, 1);
+    }
 }
 
-#[test]
-fn release_fdfd316_serves_every_route_after_only_group_0_is_upgraded() {
-    check_upgrade_of(Release::V0_3, 0);
-}
+mod release_1f0abf3 {
+    use super::*;
 
-#[test]
-fn release_fdfd316_serves_every_route_after_only_group_1_is_upgraded() {
-    check_upgrade_of(Release::V0_3, 1);
-}
+    #[test]
+    fn serves_every_route_after_only_group_0_is_upgraded() {
+        check_upgrade_of(Release::V0_1, 0);
+    }
 
-#[test]
-fn release_1a58b01_serves_every_route_after_only_group_0_is_upgraded() {
-    check_upgrade_of(Release::V0_2, 0);
-}
-
-#[test]
-fn release_1a58b01_serves_every_route_after_only_group_1_is_upgraded() {
-    check_upgrade_of(Release::V0_2, 1);
-}
-
-#[test]
-fn release_1f0abf3_serves_every_route_after_only_group_0_is_upgraded() {
-    check_upgrade_of(Release::V0_1, 0);
-}
-
-#[test]
-fn release_1f0abf3_serves_every_route_after_only_group_1_is_upgraded() {
-    check_upgrade_of(Release::V0_1, 1);
+    #[test]
+    fn serves_every_route_after_only_group_1_is_upgraded() {
+        check_upgrade_of(Release::V0_1, 1);
+    }
 }
 
 fn check_upgrade_of(release: Release, upgraded: usize) {

@@ -73,34 +73,67 @@ fn levels(nodes: &Nodes) -> [Option<u64>; 3] {
     [0, 1, 2].map(|node| nodes.status(node)["feature_level"].as_u64())
 }
 
-#[test]
-fn release_ce5ddb2_is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-    check_upgrade_from(Release::V0_6);
+mod release_fbe9db4 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
+        check_upgrade_from(Release::V0_7);
+    }
 }
 
-#[test]
-fn release_0a92129_is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-    check_upgrade_from(Release::V0_5);
+mod release_ce5ddb2 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
+        check_upgrade_from(Release::V0_6);
+    }
 }
 
-#[test]
-fn release_7a32837_is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-    check_upgrade_from(Release::V0_4);
+mod release_0a92129 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
+        check_upgrade_from(Release::V0_5);
+    }
 }
 
-#[test]
-fn release_fdfd316_is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-    check_upgrade_from(Release::V0_3);
+mod release_7a32837 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
+        check_upgrade_from(Release::V0_4);
+    }
 }
 
-#[test]
-fn release_1a58b01_is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-    check_upgrade_from(Release::V0_2);
+mod release_fdfd316 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
+        check_upgrade_from(Release::V0_3);
+    }
 }
 
-#[test]
-fn release_1f0abf3_is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-    check_upgrade_from(Release::V0_1);
+mod release_1a58b01 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
+        check_upgrade_from(Release::V0_2);
+    }
+}
+
+mod release_1f0abf3 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
+        check_upgrade_from(Release::V0_1);
+    }
 }
 
 fn check_upgrade_from(release: Release) {

@@ -27,63 +27,84 @@ use crate::proxy::{client, put, teams::restrict_loopback};
 const OWN: &str = "g1.shop";
 const FOREIGN: &str = "g1.billing";
 
-#[test]
-fn release_7a32837_gives_a_restricted_client_nothing_until_its_upgrade_is_finished() {
-    let [mut near, mut far] = start_old_groups(Release::V0_4);
-    let apis = [&near, &far].map(api_address);
-    restrict_loopback(&mut near, &["admin:g0.shop", "admin:g1.shop"]);
-    replace_binary(&mut near);
-    finish_upgrade(&near);
-    wait_for_links(apis);
-    let (home, owner) = (near.address(0), far.address(0));
-    let [own, foreign] = [OWN, FOREIGN].map(|tube| {
-        let job = client(owner, tube).put("secret", 0).expect("a job");
-        (tube, job)
-    });
-    wait_until("rights at home", || client(home, "g0.shop").put("x", 0));
+mod release_7a32837 {
+    use super::*;
 
-    // The old release ends the session.
-    for outcome in try_commands(home, owner, &[own, foreign]) {
-        let is_failure = matches!(
-            outcome.1,
-            None | Some(Reply::InternalError | Reply::TimedOut)
-        );
-        assert!(is_failure || is_refusal(&outcome), "{outcome:?}");
-    }
-    // Some libraries reconnect at once, and report no error.
-    let start = Instant::now();
-    try_command(home, OWN, Request::Delete(own.1));
-    assert!(start.elapsed() >= Duration::from_secs(1), "a busy loop");
-    wait_until("a log line", || {
+    #[test]
+    fn gives_a_restricted_client_nothing_until_its_upgrade_is_finished() {
+        let [mut near, mut far] = start_old_groups(Release::V0_4);
+        let apis = [&near, &far].map(api_address);
+        restrict_loopback(&mut near, &["admin:g0.shop", "admin:g1.shop"]);
+        replace_binary(&mut near);
+        finish_upgrade(&near);
+        wait_for_links(apis);
+        let (home, owner) = (near.address(0), far.address(0));
+        let [own, foreign] = [OWN, FOREIGN].map(|tube| {
+            let job = client(owner, tube).put("secret", 0).expect("a job");
+            (tube, job)
+        });
+        wait_until("rights at home", || client(home, "g0.shop").put("x", 0));
+
+        // The old release ends the session.
+        for outcome in try_commands(home, owner, &[own, foreign]) {
+            let is_failure = matches!(
+                outcome.1,
+                None | Some(Reply::InternalError | Reply::TimedOut)
+            );
+            assert!(is_failure || is_refusal(&outcome), "{outcome:?}");
+        }
+        // Some libraries reconnect at once, and report no error.
+        let start = Instant::now();
         try_command(home, OWN, Request::Delete(own.1));
-        let log = near.log(0);
-        log.contains("lacks listen_auth").then_some(()).ok_or(log)
-    });
+        assert!(start.elapsed() >= Duration::from_secs(1), "a busy loop");
+        wait_until("a log line", || {
+            try_command(home, OWN, Request::Delete(own.1));
+            let log = near.log(0);
+            log.contains("lacks listen_auth").then_some(()).ok_or(log)
+        });
 
-    replace_binary(&mut far);
-    wait_for_links(apis);
-    wait_until("a refusal by the other shard", || {
-        Client::connect(home)?.expect_reply(&Request::Peek(own.1), &Reply::NotFound)
-    });
-    let outcomes = try_commands(home, owner, &[own, foreign]);
-    assert!(outcomes.iter().all(is_refusal), "{outcomes:#?}");
+        replace_binary(&mut far);
+        wait_for_links(apis);
+        wait_until("a refusal by the other shard", || {
+            Client::connect(home)?.expect_reply(&Request::Peek(own.1), &Reply::NotFound)
+        });
+        let outcomes = try_commands(home, owner, &[own, foreign]);
+        assert!(outcomes.iter().all(is_refusal), "{outcomes:#?}");
 
-    finish_upgrade(&far);
-    wait_until("rights in the other shard", || {
-        Client::connect(home)?.expect_reply(&Request::Delete(own.1), &Reply::Deleted)
-    });
-    let outcomes = try_commands(home, owner, &[foreign]);
-    assert!(outcomes.iter().all(is_refusal), "{outcomes:#?}");
+        finish_upgrade(&far);
+        wait_until("rights in the other shard", || {
+            Client::connect(home)?.expect_reply(&Request::Delete(own.1), &Reply::Deleted)
+        });
+        let outcomes = try_commands(home, owner, &[foreign]);
+        assert!(outcomes.iter().all(is_refusal), "{outcomes:#?}");
+    }
 }
 
-#[test]
-fn release_ce5ddb2_in_another_shard_hides_neither_default_nor_a_skipped_tube() {
-    check_replies_beside(Release::V0_6);
+mod release_fbe9db4 {
+    use super::*;
+
+    #[test]
+    fn in_another_shard_hides_neither_default_nor_a_skipped_tube() {
+        check_replies_beside(Release::V0_7);
+    }
 }
 
-#[test]
-fn release_0a92129_in_another_shard_hides_neither_default_nor_a_skipped_tube() {
-    check_replies_beside(Release::V0_5);
+mod release_ce5ddb2 {
+    use super::*;
+
+    #[test]
+    fn in_another_shard_hides_neither_default_nor_a_skipped_tube() {
+        check_replies_beside(Release::V0_6);
+    }
+}
+
+mod release_0a92129 {
+    use super::*;
+
+    #[test]
+    fn in_another_shard_hides_neither_default_nor_a_skipped_tube() {
+        check_replies_beside(Release::V0_5);
+    }
 }
 
 fn check_replies_beside(release: Release) {

@@ -100,34 +100,67 @@ fn assert_queues_unavailable(api: SocketAddr) {
     assert!(refused.body.contains("trellis-1"), "{}", refused.body);
 }
 
-#[test]
-fn release_ce5ddb2_is_upgraded_rolled_back_and_upgraded_again_under_load() {
-    check_upgrade_from(Release::V0_6);
+mod release_fbe9db4 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
+        check_upgrade_from(Release::V0_7);
+    }
 }
 
-#[test]
-fn release_0a92129_is_upgraded_rolled_back_and_upgraded_again_under_load() {
-    check_upgrade_from(Release::V0_5);
+mod release_ce5ddb2 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
+        check_upgrade_from(Release::V0_6);
+    }
 }
 
-#[test]
-fn release_7a32837_is_upgraded_rolled_back_and_upgraded_again_under_load() {
-    check_upgrade_from(Release::V0_4);
+mod release_0a92129 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
+        check_upgrade_from(Release::V0_5);
+    }
 }
 
-#[test]
-fn release_fdfd316_is_upgraded_rolled_back_and_upgraded_again_under_load() {
-    check_upgrade_from(Release::V0_3);
+mod release_7a32837 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
+        check_upgrade_from(Release::V0_4);
+    }
 }
 
-#[test]
-fn release_1a58b01_is_upgraded_rolled_back_and_upgraded_again_under_load() {
-    check_upgrade_from(Release::V0_2);
+mod release_fdfd316 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
+        check_upgrade_from(Release::V0_3);
+    }
 }
 
-#[test]
-fn release_500ebc8_is_upgraded_rolled_back_and_upgraded_again_under_load() {
-    check_upgrade_from(Release::FIRST);
+mod release_1a58b01 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
+        check_upgrade_from(Release::V0_2);
+    }
+}
+
+mod release_500ebc8 {
+    use super::*;
+
+    #[test]
+    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
+        check_upgrade_from(Release::FIRST);
+    }
 }
 
 /// Upgrades the nodes one at a time, rolls them back, upgrades them again, and finishes the

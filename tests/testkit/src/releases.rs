@@ -13,7 +13,7 @@ const TABLE: &str = include_str!("../../releases.txt");
 /// An earlier release.
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
-    /// Its commit, abbreviated as in `tests/folders` and the names of its tests.
+    /// Its commit, abbreviated as in `tests/folders` and the modules of its tests.
     pub commit: &'static str,
     /// The highest feature level that it supports.
     pub level: u32,
@@ -34,6 +34,8 @@ impl Release {
     pub const V0_5: Self = Self::listed("0.5.0");
     /// Release 0.6.0.
     pub const V0_6: Self = Self::listed("0.6.0");
+    /// Release 0.7.0.
+    pub const V0_7: Self = Self::listed("0.7.0");
 
     /// Looks up a version in `tests/releases.txt`. A constant for a version that is not listed
     /// does not compile.

@@ -245,67 +245,71 @@ fn torn_variants(intact: &[u8], start: usize, end: usize, size: usize) -> Vec<Ve
     choices.map(lose).collect()
 }
 
-/// Fault 31 for an atomic flush, which writes one edit per column family with one sync. The test
-/// covers many alignments of the batch to pages and blocks, and every subset of its pages.
-#[test]
-fn rocksdb_opens_after_a_torn_atomic_flush() {
-    let original = tempfile::tempdir().unwrap();
-    let db = open_families(original.path());
-    flush_all(&db, 0);
-    let mut start = read_manifest(original.path()).1.len();
-    let (mut checked, mut blocks) = (0, 0);
-    for value in 1.. {
-        flush_all(&db, value);
-        let intact = read_manifest(original.path()).1;
-        let end = intact.len();
-        let crosses_block = start / BLOCK_BYTES != (end - 1) / BLOCK_BYTES;
-        let mut torn = torn_variants(&intact, start, end, 4_096);
-        if value % 16 == 0 || crosses_block {
-            torn.extend(torn_variants(&intact, start, end, SECTOR_BYTES));
-        }
-        for torn in torn {
-            checked += 1;
-            let found = classify_end(&torn);
-            assert!(
-                !matches!(found, ManifestEnd::Damaged(_)),
-                "{found:?} after {start}"
-            );
-            if let ManifestEnd::TornBatch(offset) = found {
+mod long {
+    use super::*;
+
+    /// Fault 31 for an atomic flush, which writes one edit per column family with one sync. The
+    /// test covers many alignments of the batch to pages and blocks, and every subset of its pages.
+    #[test]
+    fn rocksdb_opens_after_a_torn_atomic_flush() {
+        let original = tempfile::tempdir().unwrap();
+        let db = open_families(original.path());
+        flush_all(&db, 0);
+        let mut start = read_manifest(original.path()).1.len();
+        let (mut checked, mut blocks) = (0, 0);
+        for value in 1.. {
+            flush_all(&db, value);
+            let intact = read_manifest(original.path()).1;
+            let end = intact.len();
+            let crosses_block = start / BLOCK_BYTES != (end - 1) / BLOCK_BYTES;
+            let mut torn = torn_variants(&intact, start, end, 4_096);
+            if value % 16 == 0 || crosses_block {
+                torn.extend(torn_variants(&intact, start, end, SECTOR_BYTES));
+            }
+            for torn in torn {
+                checked += 1;
+                let found = classify_end(&torn);
                 assert!(
-                    (start..end).contains(&offset),
-                    "{offset}, not {start} to {end}"
+                    !matches!(found, ManifestEnd::Damaged(_)),
+                    "{found:?} after {start}"
                 );
-                assert_ne!(torn, intact);
+                if let ManifestEnd::TornBatch(offset) = found {
+                    assert!(
+                        (start..end).contains(&offset),
+                        "{offset}, not {start} to {end}"
+                    );
+                    assert_ne!(torn, intact);
+                }
+                // Opening the database is slow, so only a sample of the variants is opened.
+                if value % 16 != 0 && !crosses_block {
+                    continue;
+                }
+                let dir = copy_with_manifest(original.path(), &torn);
+                let copy = repaired_copy(dir.path()).unwrap();
+                assert_eq!(read_manifest(dir.path()).1, torn);
+                check_and_repair(dir.path()).unwrap();
+                assert_eq!(copy.is_some(), matches!(found, ManifestEnd::TornBatch(_)));
+                if let Some(copy) = copy {
+                    assert_eq!(read_manifest(copy.path()).1, read_manifest(dir.path()).1);
+                    rocksdb::DB::open_cf_for_read_only(&options(), copy.path(), FAMILIES, false)
+                        .unwrap();
+                }
+                let is_intact = torn == intact;
+                for _ in 0..2 {
+                    assert_eq!(
+                        read_common_value(dir.path()),
+                        if is_intact { value } else { value - 1 }
+                    );
+                }
             }
-            // Opening the database is slow, so only a sample of the variants is opened.
-            if value % 16 != 0 && !crosses_block {
-                continue;
+            blocks += usize::from(crosses_block);
+            if blocks == 2 {
+                break;
             }
-            let dir = copy_with_manifest(original.path(), &torn);
-            let copy = repaired_copy(dir.path()).unwrap();
-            assert_eq!(read_manifest(dir.path()).1, torn);
-            check_and_repair(dir.path()).unwrap();
-            assert_eq!(copy.is_some(), matches!(found, ManifestEnd::TornBatch(_)));
-            if let Some(copy) = copy {
-                assert_eq!(read_manifest(copy.path()).1, read_manifest(dir.path()).1);
-                rocksdb::DB::open_cf_for_read_only(&options(), copy.path(), FAMILIES, false)
-                    .unwrap();
-            }
-            let is_intact = torn == intact;
-            for _ in 0..2 {
-                assert_eq!(
-                    read_common_value(dir.path()),
-                    if is_intact { value } else { value - 1 }
-                );
-            }
+            start = end;
         }
-        blocks += usize::from(crosses_block);
-        if blocks == 2 {
-            break;
-        }
-        start = end;
+        assert!(checked > 100, "{checked}");
     }
-    assert!(checked > 100, "{checked}");
 }
 
 /// Fault 33: a later flush proves that the batch was synced, so it must not be discarded.

@@ -365,52 +365,61 @@ impl Fixture {
     }
 }
 
-#[test]
-fn no_variant_of_a_dry_run_changes_anything() {
-    let fixture = Fixture::new();
-    let before = fixture.state();
-    for (name, command) in commands(&Cli::command(), "") {
-        let has_dry_run = command
-            .get_arguments()
-            .any(|arg| arg.get_long() == Some("dry-run"));
-        if !has_dry_run || name == NEEDS_SHARDS {
-            continue;
-        }
-        let mut untried: BTreeSet<_> = command.get_arguments().map(Arg::get_id).collect();
-        let lines = CHANGES
-            .iter()
-            .filter(|line| line.starts_with(&format!("{name} ")));
-        for variant in lines.flat_map(|line| variants(&format!("{line} --dry-run"), &command)) {
-            let output = fixture.run(&variant);
-            assert_eq!(fixture.state(), before, "{variant}");
-            if !output.status.success() {
-                // An added argument may contradict its line. It then has to succeed with another
-                // line.
-                assert!(!variant.ends_with("--dry-run"), "{variant}: {output:?}");
+mod long {
+    use super::*;
+
+    #[test]
+    fn no_variant_of_a_dry_run_changes_anything() {
+        let fixture = Fixture::new();
+        let before = fixture.state();
+        for (name, command) in commands(&Cli::command(), "") {
+            let has_dry_run = command
+                .get_arguments()
+                .any(|arg| arg.get_long() == Some("dry-run"));
+            if !has_dry_run || name == NEEDS_SHARDS {
                 continue;
             }
-            let matches = command
-                .clone()
-                .get_matches_from(variant[name.len()..].split(' '));
-            untried.retain(|id| {
-                matches.value_source(id.as_str()) != Some(clap::parser::ValueSource::CommandLine)
-            });
+            let mut untried: BTreeSet<_> = command.get_arguments().map(Arg::get_id).collect();
+            let lines = CHANGES
+                .iter()
+                .filter(|line| line.starts_with(&format!("{name} ")));
+            for variant in lines.flat_map(|line| variants(&format!("{line} --dry-run"), &command)) {
+                let output = fixture.run(&variant);
+                assert_eq!(fixture.state(), before, "{variant}");
+                if !output.status.success() {
+                    // An added argument may contradict its line. It then has to succeed with
+                    // another line.
+                    assert!(!variant.ends_with("--dry-run"), "{variant}: {output:?}");
+                    continue;
+                }
+                let matches = command
+                    .clone()
+                    .get_matches_from(variant[name.len()..].split(' '));
+                untried.retain(|id| {
+                    matches.value_source(id.as_str())
+                        != Some(clap::parser::ValueSource::CommandLine)
+                });
+            }
+            assert!(
+                untried.is_empty(),
+                "add a line of `{name}` with {untried:?} to CHANGES, or a value to `sample`"
+            );
         }
-        assert!(
-            untried.is_empty(),
-            "add a line of `{name}` with {untried:?} to CHANGES, or a value to `sample`"
-        );
+    }
+
+    #[test]
+    fn a_refused_command_changes_nothing() {
+        check_refusals(|line, _| BTreeSet::from([line.to_owned()]));
     }
 }
 
-#[test]
-fn a_refused_command_changes_nothing() {
-    check_refusals(|line, _| BTreeSet::from([line.to_owned()]));
-}
+mod nightly {
+    use super::*;
 
-#[test]
-fn no_variant_of_a_refused_command_changes_anything() {
-    check_refusals(variants);
+    #[test]
+    fn no_variant_of_a_refused_command_changes_anything() {
+        check_refusals(variants);
+    }
 }
 
 /// Runs the command lines that `expand` derives from each entry of [`REFUSALS`].

@@ -299,40 +299,44 @@ fn closed_pipe() -> io::PipeWriter {
     io::pipe().expect("a pipe").1
 }
 
-#[test]
-fn lost_output_is_a_failure_unless_the_reader_closed_the_pipe() {
-    let shell = Shell::start();
-    for line in [
-        "--help",
-        "--version",
-        "completions bash",
-        "config check --name a",
-        "config show --name a",
-        "status",
-        "queues set mail",
-        "queues dead-letters mail --json",
-    ] {
+mod exclusive {
+    use super::*;
+
+    #[test]
+    fn lost_output_is_a_failure_unless_the_reader_closed_the_pipe() {
+        let shell = Shell::start();
+        for line in [
+            "--help",
+            "--version",
+            "completions bash",
+            "config check --name a",
+            "config show --name a",
+            "status",
+            "queues set mail",
+            "queues dead-letters mail --json",
+        ] {
+            assert_eq!(
+                shell.run_into(line, full_disk(), full_disk()),
+                Some(74),
+                "{line}"
+            );
+            assert_eq!(
+                shell.run_into(line, closed_pipe(), full_disk()),
+                Some(0),
+                "{line}"
+            );
+        }
+        let read_only = File::open("/dev/null").expect("the device");
+        assert_eq!(shell.run_into("status", read_only, full_disk()), Some(74));
         assert_eq!(
-            shell.run_into(line, full_disk(), full_disk()),
-            Some(74),
-            "{line}"
+            shell.run_into("local --ephemeral", full_disk(), full_disk()),
+            Some(74)
         );
         assert_eq!(
-            shell.run_into(line, closed_pipe(), full_disk()),
-            Some(0),
-            "{line}"
+            shell.run_into("backup save -", Stdio::null(), full_disk()),
+            Some(0)
         );
     }
-    let read_only = File::open("/dev/null").expect("the device");
-    assert_eq!(shell.run_into("status", read_only, full_disk()), Some(74));
-    assert_eq!(
-        shell.run_into("local --ephemeral", full_disk(), full_disk()),
-        Some(74)
-    );
-    assert_eq!(
-        shell.run_into("backup save -", Stdio::null(), full_disk()),
-        Some(0)
-    );
 }
 
 #[test]

@@ -17,48 +17,52 @@ fn a_refused_deletion_keeps_every_message() {
     }
 }
 
-#[test]
-fn a_move_that_takes_several_requests_is_checked_first_and_keeps_the_order() {
-    let cluster = start_node();
-    let ordered = json!({"per_key": {"ordered": true}, "retry_delay_s": 600});
-    let source = Queue::create(&cluster, "source", ordered.clone());
-    let target = Queue::create(&cluster, "target", ordered);
-    let small = Queue::create(&cluster, "small", json!({"max_messages": 10_000}));
-    source.send(0..10_100);
-    let first = source.pull();
-    source.expect_ok(
-        "POST",
-        "/settle",
-        json!({"fail": [{"lease_id": first["lease_id"]}]}),
-    );
-    let mut selection = source.select_all();
-    let move_action =
-        |to: &str, selection: &str| json!({"action": "move", "to": to, "selection": selection});
-    assert_eq!(
-        source.expect_error("POST", "/actions", move_action("small", &selection)),
-        "queue_full"
-    );
-    assert_eq!(small.stat("/backlog"), 0);
-    loop {
-        let progress = source.expect_ok("POST", "/actions", move_action("target", &selection));
-        assert!(progress["done"].as_u64() <= Some(1_000), "{progress}");
-        assert_eq!(
-            target.pull(),
-            Value::Null,
-            "the first message is still in its backoff"
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_move_that_takes_several_requests_is_checked_first_and_keeps_the_order() {
+        let cluster = start_node();
+        let ordered = json!({"per_key": {"ordered": true}, "retry_delay_s": 600});
+        let source = Queue::create(&cluster, "source", ordered.clone());
+        let target = Queue::create(&cluster, "target", ordered);
+        let small = Queue::create(&cluster, "small", json!({"max_messages": 10_000}));
+        source.send(0..10_100);
+        let first = source.pull();
+        source.expect_ok(
+            "POST",
+            "/settle",
+            json!({"fail": [{"lease_id": first["lease_id"]}]}),
         );
-        if progress["left"] == 0 {
-            break;
+        let mut selection = source.select_all();
+        let move_action =
+            |to: &str, selection: &str| json!({"action": "move", "to": to, "selection": selection});
+        assert_eq!(
+            source.expect_error("POST", "/actions", move_action("small", &selection)),
+            "queue_full"
+        );
+        assert_eq!(small.stat("/backlog"), 0);
+        loop {
+            let progress = source.expect_ok("POST", "/actions", move_action("target", &selection));
+            assert!(progress["done"].as_u64() <= Some(1_000), "{progress}");
+            assert_eq!(
+                target.pull(),
+                Value::Null,
+                "the first message is still in its backoff"
+            );
+            if progress["left"] == 0 {
+                break;
+            }
+            selection = text(&progress["selection"]);
         }
-        selection = text(&progress["selection"]);
+        assert_eq!(target.stat("/backlog"), 10_100);
+        target.expect_ok(
+            "POST",
+            "/actions",
+            json!({"action": "retry", "ids": [first["id"]]}),
+        );
+        assert_eq!(target.pull()["body"], 0);
     }
-    assert_eq!(target.stat("/backlog"), 10_100);
-    target.expect_ok(
-        "POST",
-        "/actions",
-        json!({"action": "retry", "ids": [first["id"]]}),
-    );
-    assert_eq!(target.pull()["body"], 0);
 }
 
 #[test]

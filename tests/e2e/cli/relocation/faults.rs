@@ -404,17 +404,21 @@ fn seed_2_loses_no_job_when_a_node_is_killed() {
     check_seeds(2..=2);
 }
 
-#[test]
-fn seeds_3_to_8_lose_no_job() {
-    check_seeds(3..=8);
-}
+mod nightly {
+    use super::*;
 
-#[test]
-fn seeds_9_to_14_lose_no_job() {
-    check_seeds(9..=14);
-}
+    #[test]
+    fn seeds_3_to_8_lose_no_job() {
+        check_seeds(3..=8);
+    }
 
-#[test]
-fn seeds_15_to_20_lose_no_job() {
-    check_seeds(15..=20);
+    #[test]
+    fn seeds_9_to_14_lose_no_job() {
+        check_seeds(9..=14);
+    }
+
+    #[test]
+    fn seeds_15_to_20_lose_no_job() {
+        check_seeds(15..=20);
+    }
 }

@@ -1,5 +1,5 @@
-//! The archive of release 0.6.0, which also has an expired failed job, a period for failed jobs,
-//! and a token that converts tubes. See `tests/folders/level-7.sh`.
+//! The archives of releases 0.6.0 and 0.7.0, which also have an expired failed job, a period for
+//! failed jobs, and a token that converts tubes. See `tests/folders/level-7.sh`.
 
 use trellis_testkit::Release;
 
@@ -22,15 +22,33 @@ impl ReleaseFixture {
 
 #[test]
 fn the_data_directory_is_intact_and_counts_its_expired_failed_job() {
-    let fixture = level_6::check_data_directory(Release::V0_6);
+    check_data_directory(Release::V0_6);
+}
+
+#[test]
+fn the_backup_is_restored_with_its_periods_and_tokens() {
+    check_backup(Release::V0_6);
+}
+
+#[test]
+fn the_data_directory_of_0_7_0_is_intact() {
+    check_data_directory(Release::V0_7);
+}
+
+#[test]
+fn the_backup_of_0_7_0_is_restored() {
+    check_backup(Release::V0_7);
+}
+
+fn check_data_directory(release: Release) {
+    let fixture = level_6::check_data_directory(release);
     fixture.assert_level_7_state();
     let queue = fixture.get("/queues/auto.expired");
     assert_eq!(queue["expired_failed_jobs"], 1);
 }
 
-#[test]
-fn the_backup_is_restored_with_its_periods_and_tokens() {
-    let fixture = level_6::check_backup(Release::V0_6);
+fn check_backup(release: Release) {
+    let fixture = level_6::check_backup(release);
     fixture.assert_level_7_state();
     // A backup has no history, so the two unresolved failed jobs of `payments` have expired too.
     for (queue, expired) in [("/queues/auto.expired", 1), ("/queues/payments", 2)] {

@@ -135,41 +135,76 @@ fn seed_1_is_busy_and_the_checker_finds_a_violation_injected_into_its_history() 
     }
 }
 
-#[test]
-fn seed_2_narrows_the_leaders_link() {
-    Run::passing(2).assert_had(NARROW_LINK);
+mod long {
+    use super::*;
+
+    #[test]
+    fn seed_2_narrows_the_leaders_link() {
+        Run::passing(2).assert_had(NARROW_LINK);
+    }
+
+    /// This seed also starts at an earlier feature level.
+    #[test]
+    fn seed_4_narrows_a_followers_link_and_repeats_its_history_byte_for_byte() {
+        let runs = [Run::passing(4), Run::passing(4)];
+        runs[0].assert_had(NARROW_LINK);
+        let [first, second] =
+            runs.map(|run| fs::read_to_string(run.history_path()).expect("a history"));
+        for (number, (one, other)) in (1..).zip(first.lines().zip(second.lines())) {
+            assert_eq!(one, other, "line {number}");
+        }
+        assert_eq!(first.len(), second.len());
+    }
+
+    #[test]
+    fn seed_5_overlaps_faults() {
+        let run = Run::passing(5);
+        run.assert_judged_a_schedule();
+        run.assert_had(LARGE_PACKETS_LOST);
+    }
+
+    #[test]
+    fn seed_6_has_five_nodes_and_a_lossy_link() {
+        let run = Run::passing(6);
+        run.assert_had_five_nodes();
+        run.assert_had(LOSSY_LINK);
+    }
+
+    #[test]
+    fn seed_8_pauses_a_follower() {
+        Run::passing(8).assert_had(PAUSES);
+    }
+
+    /// This seed also covers a run that uses no managed queues.
+    #[test]
+    fn seed_10_slows_all_disks() {
+        Run::passing(10).assert_had(ALL_DISKS_SLOW);
+    }
+
+    #[test]
+    fn seed_14_slows_one_disk() {
+        Run::passing(14).assert_had(SLOW_DISK);
+    }
+
+    #[test]
+    fn seed_37_damages_the_leader() {
+        Run::passing(37).assert_had(DAMAGED_STATE);
+    }
+
+    #[test]
+    fn shards_seed_10_freezes_shard_0() {
+        assert_outage_stays_in_its_shard(10, FREEZE);
+    }
+
+    #[test]
+    fn shards_seed_7_takes_the_majority_of_shard_1() {
+        assert_outage_stays_in_its_shard(7, SHARD_WITHOUT_MAJORITY);
+    }
 }
 
 #[test]
 fn seed_3_reads_from_a_deposed_leader() {
     Run::passing(3);
-}
-
-/// This seed also starts at an earlier feature level.
-#[test]
-fn seed_4_narrows_a_followers_link_and_repeats_its_history_byte_for_byte() {
-    let runs = [Run::passing(4), Run::passing(4)];
-    runs[0].assert_had(NARROW_LINK);
-    let [first, second] =
-        runs.map(|run| fs::read_to_string(run.history_path()).expect("a history"));
-    for (number, (one, other)) in (1..).zip(first.lines().zip(second.lines())) {
-        assert_eq!(one, other, "line {number}");
-    }
-    assert_eq!(first.len(), second.len());
-}
-
-#[test]
-fn seed_5_overlaps_faults() {
-    let run = Run::passing(5);
-    run.assert_judged_a_schedule();
-    run.assert_had(LARGE_PACKETS_LOST);
-}
-
-#[test]
-fn seed_6_has_five_nodes_and_a_lossy_link() {
-    let run = Run::passing(6);
-    run.assert_had_five_nodes();
-    run.assert_had(LOSSY_LINK);
 }
 
 #[test]
@@ -183,34 +218,22 @@ fn seed_7_has_single_faults() {
     assert!(outcome.early_replies > 0, "the proxy gave no early reply");
 }
 
-#[test]
-fn seed_8_pauses_a_follower() {
-    Run::passing(8).assert_had(PAUSES);
-}
+mod nightly {
+    use super::*;
 
-/// This seed also covers a run that uses no managed queues.
-#[test]
-fn seed_10_slows_all_disks() {
-    Run::passing(10).assert_had(ALL_DISKS_SLOW);
-}
+    #[test]
+    fn seed_12_has_five_nodes_and_loses_large_packets() {
+        let run = Run::passing(12);
+        run.assert_had_five_nodes();
+        run.assert_had(LARGE_PACKETS_LOST);
+    }
 
-#[test]
-fn seed_12_has_five_nodes_and_loses_large_packets() {
-    let run = Run::passing(12);
-    run.assert_had_five_nodes();
-    run.assert_had(LARGE_PACKETS_LOST);
-}
-
-#[test]
-fn seed_14_slows_one_disk() {
-    Run::passing(14).assert_had(SLOW_DISK);
-}
-
-#[test]
-fn seed_17_overlaps_faults_on_five_nodes() {
-    let run = Run::passing(17);
-    run.assert_had_five_nodes();
-    run.assert_judged_a_schedule();
+    #[test]
+    fn seed_17_overlaps_faults_on_five_nodes() {
+        let run = Run::passing(17);
+        run.assert_had_five_nodes();
+        run.assert_judged_a_schedule();
+    }
 }
 
 #[test]
@@ -219,11 +242,6 @@ fn seed_21_steps_clocks_suspends_hosts_and_restarts_all_nodes() {
     for fault in CLOCK_FAULTS {
         run.assert_had(fault);
     }
-}
-
-#[test]
-fn seed_37_damages_the_leader() {
-    Run::passing(37).assert_had(DAMAGED_STATE);
 }
 
 #[test]
@@ -322,16 +340,6 @@ fn assert_outage_stays_in_its_shard(seed: u64, fault: u32) {
     let run = Run::with_flags(seed, 25, &["--shards"]);
     assert_eq!(run.exit_code, Some(0), "{}", run.output);
     run.assert_had(fault);
-}
-
-#[test]
-fn shards_seed_10_freezes_shard_0() {
-    assert_outage_stays_in_its_shard(10, FREEZE);
-}
-
-#[test]
-fn shards_seed_7_takes_the_majority_of_shard_1() {
-    assert_outage_stays_in_its_shard(7, SHARD_WITHOUT_MAJORITY);
 }
 
 #[test]

@@ -18,17 +18,21 @@ fn a_bounded_search_of_each_scenario_finds_no_violation() {
     }
 }
 
-#[test]
-fn a_crash_and_an_election_are_explored_to_the_end() {
-    let scenario = scenarios()
-        .into_iter()
-        .find(|scenario| scenario.name == "crash-and-election")
-        .expect("a scenario of that name");
-    // The search has a low priority, so a busy machine can starve it until the other tests end.
-    let result = explore(&scenario.setup, usize::MAX, 6 * TIME_LIMIT);
-    assert!(result.violation.is_none(), "{:?}", result.violation);
-    assert!(result.complete);
-    assert!(result.quiescent_states > 0, "some states are quiescent");
+mod exhaustive {
+    use super::*;
+
+    #[test]
+    fn a_crash_and_an_election_are_explored_to_the_end() {
+        let scenario = scenarios()
+            .into_iter()
+            .find(|scenario| scenario.name == "crash-and-election")
+            .expect("a scenario of that name");
+        // The search has a low priority, so a busy machine can starve it until the other tests end.
+        let result = explore(&scenario.setup, usize::MAX, 6 * TIME_LIMIT);
+        assert!(result.violation.is_none(), "{:?}", result.violation);
+        assert!(result.complete);
+        assert!(result.quiescent_states > 0, "some states are quiescent");
+    }
 }
 
 #[test]

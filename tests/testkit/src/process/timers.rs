@@ -46,7 +46,7 @@ impl Timers {
         let is_current = trellis_binary().is_ok_and(|current| current == binary);
         let is_binary_of =
             |release: &Release| binary.ends_with(Path::new(release.commit).join("trellis"));
-        let releases_with_timers = [Release::V0_4, Release::V0_5, Release::V0_6];
+        let releases_with_timers = [Release::V0_4, Release::V0_5, Release::V0_6, Release::V0_7];
         if !is_current && !releases_with_timers.iter().any(is_binary_of) {
             return Vec::new();
         }

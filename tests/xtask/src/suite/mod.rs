@@ -6,6 +6,7 @@
 //! skipped.
 
 mod report;
+mod schedule;
 mod tiers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use report::Report;
 use tiers::{TIERS, Test, Tiers};
 
 const TIERS_FILE: &str = "tests/tiers.toml";
+const NEXTEST_FILE: &str = ".config/nextest.toml";
 const RELEASES_FILE: &str = "tests/releases.txt";
 
 /// The number of nextest thread slots per core. `.config/nextest.toml` sets how many slots each
@@ -53,6 +55,11 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
     let unused = tiers.unused_packages(is_selected);
     let tests = list(root, &unused)?;
     let groups = tiers.assign(&tests, &unused).context(TIERS_FILE)?;
+    // A filter may name tests of a package that was not built. CI builds all of them.
+    if unused.is_empty() {
+        let config = std::fs::read_to_string(root.join(NEXTEST_FILE)).context(NEXTEST_FILE)?;
+        schedule::check_filters(&config, &tests).context(NEXTEST_FILE)?;
+    }
     for tier in TIERS.into_iter().filter(|tier| is_selected(tier)) {
         let members = groups.iter().filter(|group| tiers.tier_of(**group) == tier);
         println!("The tier {tier} has {} tests.", members.count());

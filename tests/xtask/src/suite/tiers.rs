@@ -59,12 +59,19 @@ impl Tiers {
                     "unknown requirement '{name}'"
                 );
             }
+            for pattern in &group.tests {
+                let (_, module) = split_pattern(pattern);
+                ensure!(
+                    module.is_empty() || is_module_path(module),
+                    "'{pattern}' does not end in '::'; move its tests into a module, and name that"
+                );
+            }
         }
         Ok(tiers)
     }
 
     /// Adds a group for each release in `table`, the text of `tests/releases.txt`. It has the
-    /// process tests that are named `release_COMMIT_…`. Only the last release is in the tier
+    /// process tests in the modules named `release_COMMIT`. Only the last release is in the tier
     /// `upgrade`, so that CI builds no other.
     pub(super) fn add_releases(&mut self, table: &str) -> Result<()> {
         let is_row = |line: &&str| line.starts_with(|first: char| first.is_ascii_digit());
@@ -83,7 +90,7 @@ impl Tiers {
             self.groups.push(Group {
                 tier: if age == 0 { "upgrade" } else { "nightly" }.to_owned(),
                 requires: vec![name],
-                tests: vec![format!("trellis-tests::e2e *::release_{commit}_")],
+                tests: vec![format!("trellis-tests::e2e *::release_{commit}::")],
                 packages: Vec::new(),
             });
         }
@@ -107,23 +114,22 @@ impl Tiers {
     }
 
     /// Returns the index of each test's group, if it has one. `unlisted` names the packages whose
-    /// tests are missing from `tests`. Fails if a pattern is stale or overlaps another.
+    /// tests are missing from `tests`. Fails if a pattern is stale, or if two match a test and
+    /// neither is inside the other.
     pub(super) fn assign(&self, tests: &[Test], unlisted: &[&str]) -> Result<Vec<Option<usize>>> {
         let mut assigned = vec![None; tests.len()];
-        for (index, group) in self.groups.iter().enumerate() {
-            for pattern in &group.tests {
-                let (binary, prefix) = split_pattern(pattern);
-                let mut is_used = unlisted.contains(&package_of(binary));
-                for (test, slot) in tests.iter().zip(&mut assigned) {
-                    if test.binary == binary && has_prefix(&test.name, prefix) {
-                        is_used = true;
-                        if slot.replace(index).is_some() {
-                            bail!("two patterns match {binary} {}", test.name);
-                        }
+        for (index, pattern) in self.patterns() {
+            let inner: Vec<_> = self.patterns_inside(pattern).collect();
+            let mut is_used = unlisted.contains(&package_of(split_pattern(pattern).0));
+            for (test, slot) in tests.iter().zip(&mut assigned) {
+                if test.matches(pattern) && !inner.iter().any(|inner| test.matches(inner)) {
+                    is_used = true;
+                    if slot.replace(index).is_some() {
+                        bail!("two patterns match {} {}", test.binary, test.name);
                     }
                 }
-                ensure!(is_used, "'{pattern}' matches no test");
             }
+            ensure!(is_used, "'{pattern}' matches no test");
         }
         for (test, slot) in tests.iter().zip(&mut assigned) {
             let package = package_of(&test.binary);
@@ -146,9 +152,11 @@ impl Tiers {
         for (index, group) in self.groups.iter().enumerate() {
             let is_run = runs(Some(index));
             for pattern in &group.tests {
-                let (binary, prefix) = split_pattern(pattern);
                 let union = if is_run { &mut named } else { &mut other_named };
-                *union += &format!(" | (binary_id(={binary}) & test(#{prefix}*))");
+                *union += &format!(" | {}", filterset_of(pattern));
+                for inner in self.patterns_inside(pattern) {
+                    *union += &format!(" - {}", filterset_of(inner));
+                }
             }
             for package in group.packages.iter().filter(|_| is_run != runs(None)) {
                 exceptional_packages += &format!(" | package(={package})");
@@ -158,6 +166,40 @@ impl Tiers {
         let unnamed = format!("{negation}(none(){exceptional_packages})");
         format!("(none(){named}) | ({unnamed} & not (none(){other_named}))")
     }
+
+    /// Returns all patterns, each with the index of its group.
+    fn patterns(&self) -> impl Iterator<Item = (usize, &str)> {
+        let groups = self.groups.iter().enumerate();
+        groups.flat_map(|(index, group)| group.tests.iter().map(move |it| (index, it.as_str())))
+    }
+
+    /// Returns the patterns that name a module inside `outer`. They take precedence over it.
+    fn patterns_inside(&self, outer: &str) -> impl Iterator<Item = &str> {
+        let (outer_binary, outer_module) = split_pattern(outer);
+        let patterns = self.patterns().map(|(_, pattern)| pattern);
+        patterns.filter(move |pattern| {
+            let (binary, module) = split_pattern(pattern);
+            binary == outer_binary && module != outer_module && module.starts_with(outer_module)
+        })
+    }
+}
+
+impl Test {
+    fn matches(&self, pattern: &str) -> bool {
+        let (binary, module) = split_pattern(pattern);
+        self.binary == binary && has_prefix(&self.name, module)
+    }
+}
+
+fn filterset_of(pattern: &str) -> String {
+    let (binary, module) = split_pattern(pattern);
+    format!("(binary_id(={binary}) & test(#{module}*))")
+}
+
+/// Whether `text` is the path of a module, followed by `::`.
+pub(super) fn is_module_path(text: &str) -> bool {
+    let is_allowed = |char: char| char.is_ascii_alphanumeric() || matches!(char, '_' | ':');
+    text.ends_with("::") && text.chars().all(is_allowed)
 }
 
 /// Returns the package of a test binary, whose ID is `PACKAGE` or `PACKAGE::NAME`.
@@ -176,7 +218,7 @@ pub(super) fn check_tier(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Splits a pattern into the ID of a test binary and a prefix of test names, which may be empty.
+/// Splits a pattern into the ID of a test binary and the path of a module, which may be empty.
 fn split_pattern(pattern: &str) -> (&str, &str) {
     pattern.split_once(' ').unwrap_or((pattern, ""))
 }
@@ -208,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_selects_a_binary_or_a_prefix_in_it() {
+    fn a_pattern_selects_a_binary_or_a_module_in_it() {
         assert_eq!(assign("'a disk::'").unwrap(), [Some(0), None, None]);
         assert_eq!(assign("'a'").unwrap(), [Some(0), Some(0), None]);
     }
@@ -216,8 +258,39 @@ mod tests {
     #[test]
     fn stale_and_overlapping_patterns_are_refused() {
         let error = |patterns| assign(patterns).unwrap_err().to_string();
-        assert_eq!(error("'a full'"), "'a full' matches no test");
-        assert_eq!(error("'a', 'a put'"), "two patterns match a put");
+        assert_eq!(error("'a full::'"), "'a full::' matches no test");
+        assert_eq!(error("'b', 'b disk::'"), "'b' matches no test");
+        assert_eq!(error("'a', 'a'"), "two patterns match a disk::full");
+    }
+
+    #[test]
+    fn a_pattern_cannot_depend_on_the_wording_of_a_test() {
+        let text = "requirements = {}\ngroups = [{ tier = 'long', tests = ['a disk::the_'] }]";
+        let error = Tiers::parse(text).unwrap_err().to_string();
+        assert!(
+            error.starts_with("'a disk::the_' does not end in '::'"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn the_innermost_module_decides() {
+        let text = "requirements = {}\ngroups = [
+            { tier = 'nightly', tests = ['a disk::nightly::'] },
+            { tier = 'faults', tests = ['a disk::'] },
+        ]";
+        let tiers = Tiers::parse(text).expect("a valid file");
+        let tests = ["disk::full", "disk::nightly::full"].map(|name| Test {
+            binary: "a".to_owned(),
+            name: name.to_owned(),
+        });
+        assert_eq!(tiers.assign(&tests, &[]).unwrap(), [Some(1), Some(0)]);
+        let disk = "(binary_id(=a) & test(#disk::*))";
+        let nightly = "(binary_id(=a) & test(#disk::nightly::*))";
+        assert_eq!(
+            tiers.filter(|group| group == Some(1)),
+            format!("(none() | {disk} - {nightly}) | ((none()) & not (none() | {nightly}))")
+        );
     }
 
     #[test]
@@ -225,7 +298,7 @@ mod tests {
         let mut tiers = tiers("");
         let table = "# version commit\n0.1.0  aaa  3  2\n0.2.0  bbb  4  3\n";
         tiers.add_releases(table).expect("a valid table");
-        let names = ["a::release_aaa_runs", "a::b::release_bbb_runs", "a::put"];
+        let names = ["a::release_aaa::runs", "a::b::release_bbb::runs", "a::put"];
         let tests = names.map(|name| Test {
             binary: "trellis-tests::e2e".to_owned(),
             name: name.to_owned(),
@@ -243,7 +316,7 @@ mod tests {
     fn tiers_by_package() -> Tiers {
         let text = "requirements = {}\ngroups = [
             { tier = 'long', packages = ['a', 'b'] },
-            { tier = 'main', tests = ['a::e2e put'] },
+            { tier = 'main', tests = ['a::e2e smoke::'] },
             { tier = 'faults', tests = ['b disk::'] },
         ]";
         Tiers::parse(text).expect("a valid file")
@@ -251,7 +324,7 @@ mod tests {
 
     #[test]
     fn a_pattern_takes_precedence_over_a_package() {
-        let tests = [("a::e2e", "put"), ("a::e2e", "kick"), ("c", "put")];
+        let tests = [("a::e2e", "smoke::put"), ("a::e2e", "kick"), ("c", "put")];
         let tests = tests.map(|(binary, name)| Test {
             binary: binary.to_owned(),
             name: name.to_owned(),
@@ -275,7 +348,7 @@ mod tests {
     #[test]
     fn the_filter_selects_named_tests_and_then_whole_packages() {
         let tiers = tiers_by_package();
-        let put = " | (binary_id(=a::e2e) & test(#put*))";
+        let put = " | (binary_id(=a::e2e) & test(#smoke::*))";
         let disk = " | (binary_id(=b) & test(#disk::*))";
         let packages = "(none() | package(=a) | package(=b))";
         assert_eq!(

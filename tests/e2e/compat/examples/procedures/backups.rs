@@ -106,91 +106,138 @@ fn run_cron_job(machine: &Machine) {
     machine.repeat(&format!("sudo -u {job}"));
 }
 
-#[test]
-fn a_backup_can_be_tested_and_restored() {
-    with_machines("backups::a_backup_can_be_tested_and_restored", || {
-        let [machine] = cluster([1]);
-        let mut jobs = Jobs::default();
-        jobs.put_each_state(&machine, "mail");
-        machine.run("mkdir /var/backups/trellis");
-        let save = Procedure::read("take-a-backup");
-        machine.run(save.script());
-        machine.run("trellis backup verify /var/backups/trellis && trellis backup verify jobs.age");
-        machine.run_refused(save.script(), "exists");
+mod nightly {
+    use super::*;
 
-        println!("# a test cluster beside the original");
-        let drill = Procedure::read("test-a-restore");
-        let mut local = machine
-            .command(drill.script())
-            .spawn()
-            .expect("nsenter runs");
-        let listed = machine.repeat("trellis tubes stats mail --api 127.0.0.1:12303");
-        assert_contains(&listed, "ready 1, ");
-        machine.run(&format!("kill {}", local.id()));
-        local.wait().expect("the test cluster stops");
-        jobs.assert_kept(&machine);
+    #[test]
+    fn a_backup_can_be_tested_and_restored() {
+        with_machines(
+            "backups::nightly::a_backup_can_be_tested_and_restored",
+            || {
+                let [machine] = cluster([1]);
+                let mut jobs = Jobs::default();
+                jobs.put_each_state(&machine, "mail");
+                machine.run("mkdir /var/backups/trellis");
+                let save = Procedure::read("take-a-backup");
+                machine.run(save.script());
+                machine.run(
+                    "trellis backup verify /var/backups/trellis && trellis backup verify jobs.age",
+                );
+                machine.run_refused(save.script(), "exists");
 
-        println!("# the restore is refused until the old data has been moved aside");
-        let restore = Procedure::read("restore-a-cluster").command("trellis restore");
-        machine.run("chown trellis jobs.trellis");
-        machine.stop();
-        machine.run_refused(&restore, "already");
-        machine.run("mv /var/lib/trellis/node /var/lib/trellis/node.old");
-        machine.run(&restore);
-        machine.start();
-        jobs.assert_kept(&machine);
-        jobs.take_once(&machine);
-    });
-}
+                println!("# a test cluster beside the original");
+                let drill = Procedure::read("test-a-restore");
+                let mut local = machine
+                    .command(drill.script())
+                    .spawn()
+                    .expect("nsenter runs");
+                let listed = machine.repeat("trellis tubes stats mail --api 127.0.0.1:12303");
+                assert_contains(&listed, "ready 1, ");
+                machine.run(&format!("kill {}", local.id()));
+                local.wait().expect("the test cluster stops");
+                jobs.assert_kept(&machine);
 
-#[test]
-fn one_queue_is_restored_with_its_settings() {
-    with_machines("backups::one_queue_is_restored_with_its_settings", || {
-        let [first, second] = two_shards();
-        first.run(
+                println!("# the restore is refused until the old data has been moved aside");
+                let restore = Procedure::read("restore-a-cluster").command("trellis restore");
+                machine.run("chown trellis jobs.trellis");
+                machine.stop();
+                machine.run_refused(&restore, "already");
+                machine.run("mv /var/lib/trellis/node /var/lib/trellis/node.old");
+                machine.run(&restore);
+                machine.start();
+                jobs.assert_kept(&machine);
+                jobs.take_once(&machine);
+            },
+        );
+    }
+
+    #[test]
+    fn one_queue_is_restored_with_its_settings() {
+        with_machines(
+            "backups::nightly::one_queue_is_restored_with_its_settings",
+            || {
+                let [first, second] = two_shards();
+                first.run(
             "trellis queues create ledger --dead-letter-queue failed --create-dead-letter-queue",
         );
-        let mut jobs = Jobs::default();
-        jobs.put(&first, "ledger", State::Ready, "entry");
-        jobs.put_each_state(&first, "failed");
-        jobs.put_each_state(&first, "other");
-        for machine in [&first, &second] {
-            machine.run("trellis backup save jobs.trellis");
-        }
-        first.run("trellis queues delete ledger --yes && trellis queues delete failed --yes");
+                let mut jobs = Jobs::default();
+                jobs.put(&first, "ledger", State::Ready, "entry");
+                jobs.put_each_state(&first, "failed");
+                jobs.put_each_state(&first, "other");
+                for machine in [&first, &second] {
+                    machine.run("trellis backup save jobs.trellis");
+                }
+                first.run(
+                    "trellis queues delete ledger --yes && trellis queues delete failed --yes",
+                );
 
-        let restore = Procedure::read("restore-one-queue");
-        second.run_refused(restore.script(), "ledger");
-        first.run(restore.script());
-        first.run(restore.script());
-        let queue = first.run("curl -s 127.0.0.1:11303/v1/queues/ledger");
-        assert_contains(&queue, r#""dead_letter_queue":"failed""#);
-        jobs.take_once(&second);
-    });
-}
+                let restore = Procedure::read("restore-one-queue");
+                second.run_refused(restore.script(), "ledger");
+                first.run(restore.script());
+                first.run(restore.script());
+                let queue = first.run("curl -s 127.0.0.1:11303/v1/queues/ledger");
+                assert_contains(&queue, r#""dead_letter_queue":"failed""#);
+                jobs.take_once(&second);
+            },
+        );
+    }
 
-#[test]
-fn a_survivor_recovers_the_cluster() {
-    with_machines("backups::a_survivor_recovers_the_cluster", || {
-        let machines = cluster([1, 2, 3]);
-        let [survivor, second, third] = &machines;
-        let mut jobs = Jobs::default();
-        jobs.put_each_state(survivor, "mail");
-        second.lose_disk();
-        third.lose_disk();
-        // An empty node that has run before the recovery needs the rebuild of step 6.
-        second.start();
-        survivor.stop();
+    #[test]
+    fn a_survivor_recovers_the_cluster() {
+        with_machines("backups::nightly::a_survivor_recovers_the_cluster", || {
+            let machines = cluster([1, 2, 3]);
+            let [survivor, second, third] = &machines;
+            let mut jobs = Jobs::default();
+            jobs.put_each_state(survivor, "mail");
+            second.lose_disk();
+            third.lose_disk();
+            // An empty node that has run before the recovery needs the rebuild of step 6.
+            second.start();
+            survivor.stop();
 
-        recover(survivor);
-        second.stop();
-        second.run(&Procedure::read("recover-from-a-survivor").command("trellis rebuild"));
-        second.start();
-        third.start();
-        third.wait_for_voters(3);
-        jobs.assert_kept(third);
-        jobs.take_once(second);
-    });
+            recover(survivor);
+            second.stop();
+            second.run(&Procedure::read("recover-from-a-survivor").command("trellis rebuild"));
+            second.start();
+            third.start();
+            third.wait_for_voters(3);
+            jobs.assert_kept(third);
+            jobs.take_once(second);
+        });
+    }
+
+    #[test]
+    fn an_interrupted_restore_with_compose_can_be_repeated() {
+        let test = "backups::nightly::an_interrupted_restore_with_compose_can_be_repeated";
+        with_machines(test, || {
+            let [machine] = cluster([1]);
+            let mut jobs = Jobs::default();
+            jobs.put_each_state(&machine, "mail");
+            let save = Procedure::read("compose-backup");
+            let restore = Procedure::read("compose-restore");
+
+            println!("# without a valid backup, the volumes stay");
+            machine.run_refused(restore.script(), "No such file");
+            machine.stop();
+            machine.run_refused(save.script(), "");
+            machine.run_refused(restore.script(), "incomplete");
+            machine.run("rm jobs.trellis");
+            machine.start();
+            jobs.assert_kept(&machine);
+
+            println!("# an empty cluster does not replace the backup");
+            machine.run(save.script());
+            machine.lose_disk();
+            machine.start();
+            machine.wait_until_ready();
+            machine.run_refused(save.script(), "cannot overwrite");
+
+            machine.run(restore.without_last_step());
+            machine.run(restore.script());
+            machine.run(restore.script());
+            jobs.take_once(&machine);
+        });
+    }
 }
 
 /// Makes the stopped node of `machine` the first node of a new cluster, and starts it.
@@ -209,37 +256,4 @@ pub(super) fn recover_with(machine: &Machine, flags: &str) {
     machine.run_refused(commands.script(), &cluster);
     machine.start();
     machine.wait_until_ready();
-}
-
-#[test]
-fn an_interrupted_restore_with_compose_can_be_repeated() {
-    let test = "backups::an_interrupted_restore_with_compose_can_be_repeated";
-    with_machines(test, || {
-        let [machine] = cluster([1]);
-        let mut jobs = Jobs::default();
-        jobs.put_each_state(&machine, "mail");
-        let save = Procedure::read("compose-backup");
-        let restore = Procedure::read("compose-restore");
-
-        println!("# without a valid backup, the volumes stay");
-        machine.run_refused(restore.script(), "No such file");
-        machine.stop();
-        machine.run_refused(save.script(), "");
-        machine.run_refused(restore.script(), "incomplete");
-        machine.run("rm jobs.trellis");
-        machine.start();
-        jobs.assert_kept(&machine);
-
-        println!("# an empty cluster does not replace the backup");
-        machine.run(save.script());
-        machine.lose_disk();
-        machine.start();
-        machine.wait_until_ready();
-        machine.run_refused(save.script(), "cannot overwrite");
-
-        machine.run(restore.without_last_step());
-        machine.run(restore.script());
-        machine.run(restore.script());
-        jobs.take_once(&machine);
-    });
 }

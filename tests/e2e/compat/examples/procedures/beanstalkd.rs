@@ -225,34 +225,39 @@ fn a_binlog_keeps_the_ids_there_and_back() {
     });
 }
 
-#[test]
-fn files_are_imported_once() {
-    with_machines("beanstalkd::files_are_imported_once", || {
-        let old = start_beanstalkd();
-        let mut jobs = Jobs::default();
-        jobs.put_each_state(&old, "mail");
-        old.run("systemctl stop beanstalkd");
-        let [node] = cluster([1]);
-        let routes = |directory| Procedure::read("import-and-export-files").with("DIR", directory);
-        let converted = old.run(&routes("/var/lib/beanstalkd").command("--out"));
-        assert_contains(&converted, &format!("wrote {} jobs", jobs.count()));
-        resolve(&old, "trellis", &node.host());
-        let import = routes("/var/lib/beanstalkd").command("beanstalkd --to");
-        old.run(&import);
-        old.run(&import);
-        node.run("trellis backup save jobs.trellis");
-        jobs.take_once(&node);
+mod nightly {
+    use super::*;
 
-        let routes = routes("binlog");
-        resolve(&node, "trellis", &node.host());
-        node.run(&routes.command("--backup"));
-        node.run(&routes.command("--backup"));
-        jobs.take_once(&node);
+    #[test]
+    fn files_are_imported_once() {
+        with_machines("beanstalkd::nightly::files_are_imported_once", || {
+            let old = start_beanstalkd();
+            let mut jobs = Jobs::default();
+            jobs.put_each_state(&old, "mail");
+            old.run("systemctl stop beanstalkd");
+            let [node] = cluster([1]);
+            let routes =
+                |directory| Procedure::read("import-and-export-files").with("DIR", directory);
+            let converted = old.run(&routes("/var/lib/beanstalkd").command("--out"));
+            assert_contains(&converted, &format!("wrote {} jobs", jobs.count()));
+            resolve(&old, "trellis", &node.host());
+            let import = routes("/var/lib/beanstalkd").command("beanstalkd --to");
+            old.run(&import);
+            old.run(&import);
+            node.run("trellis backup save jobs.trellis");
+            jobs.take_once(&node);
 
-        node.run(&routes.command("trellis export"));
-        old.run("rm -r /var/lib/beanstalkd");
-        old.fetch(&node, "/srv/binlog", "/var/lib/beanstalkd");
-        old.run("chown -R beanstalkd: /var/lib/beanstalkd && systemctl start beanstalkd");
-        jobs.take_once(&old);
-    });
+            let routes = routes("binlog");
+            resolve(&node, "trellis", &node.host());
+            node.run(&routes.command("--backup"));
+            node.run(&routes.command("--backup"));
+            jobs.take_once(&node);
+
+            node.run(&routes.command("trellis export"));
+            old.run("rm -r /var/lib/beanstalkd");
+            old.fetch(&node, "/srv/binlog", "/var/lib/beanstalkd");
+            old.run("chown -R beanstalkd: /var/lib/beanstalkd && systemctl start beanstalkd");
+            jobs.take_once(&old);
+        });
+    }
 }

@@ -48,37 +48,82 @@ fn assert_moved(machine: &Machine, jobs: &Jobs) {
     jobs.take_once(machine);
 }
 
-#[test]
-fn a_tenant_moves_through_another_shard_after_interruptions() {
-    let test = "moving::a_tenant_moves_through_another_shard_after_interruptions";
-    with_machines(test, || {
-        let [first, second] = two_shards();
-        let jobs = put_jobs(&first);
-        let relocate = Procedure::read("relocate");
-        let abort = Procedure::read("relocate-abort");
-        let plan = second.repeat(Procedure::read("relocate-dry-run").script());
-        assert_contains(&plan, "would move 6 jobs");
-        jobs.assert_kept(&first);
+mod nightly {
+    use super::*;
 
-        println!("# a move that waits for a running job is aborted");
-        first.run(
+    #[test]
+    fn a_tenant_moves_through_another_shard_after_interruptions() {
+        let test = "moving::nightly::a_tenant_moves_through_another_shard_after_interruptions";
+        with_machines(test, || {
+            let [first, second] = two_shards();
+            let jobs = put_jobs(&first);
+            let relocate = Procedure::read("relocate");
+            let abort = Procedure::read("relocate-abort");
+            let plan = second.repeat(Procedure::read("relocate-dry-run").script());
+            assert_contains(&plan, "would move 6 jobs");
+            jobs.assert_kept(&first);
+
+            println!("# a move that waits for a running job is aborted");
+            first.run(
             "trellis queues create tenant-a.busy >&2 && trellis queues send tenant-a.busy 1 >&2 && \
              trellis queues pull tenant-a.busy --timeout 1h >pulled",
         );
-        second.run(&killed_at("pausing"));
-        assert_contains(&second.run(abort.script()), "aborted");
-        second.run_refused(abort.script(), "no move to abort");
-        jobs.assert_kept(&first);
-        first.run("trellis queues ack tenant-a.busy $(cut -d ' ' -f 1 pulled)");
+            second.run(&killed_at("pausing"));
+            assert_contains(&second.run(abort.script()), "aborted");
+            second.run_refused(abort.script(), "no move to abort");
+            jobs.assert_kept(&first);
+            first.run("trellis queues ack tenant-a.busy $(cut -d ' ' -f 1 pulled)");
 
-        println!("# a move that has deleted the jobs can only be finished");
-        second.run(&killed_at("reassigning"));
-        second.run_refused(abort.script(), "cannot be aborted");
-        assert_contains(&second.run(relocate.script()), "the move has finished");
-        assert_contains(&second.run(relocate.script()), "already finished");
-        assert_contains(&first.run(relocate.script()), "already in effect");
-        assert_moved(&second, &jobs);
-    });
+            println!("# a move that has deleted the jobs can only be finished");
+            second.run(&killed_at("reassigning"));
+            second.run_refused(abort.script(), "cannot be aborted");
+            assert_contains(&second.run(relocate.script()), "the move has finished");
+            assert_contains(&second.run(relocate.script()), "already finished");
+            assert_contains(&first.run(relocate.script()), "already in effect");
+            assert_moved(&second, &jobs);
+        });
+    }
+
+    #[test]
+    fn the_copy_of_an_abandoned_move_is_imported_by_hand() {
+        let test = "moving::nightly::the_copy_of_an_abandoned_move_is_imported_by_hand";
+        with_machines(test, || {
+            let [first, second] = two_shards();
+            let jobs = put_jobs(&first);
+            first.repeat(Procedure::read("relocate-dry-run").script());
+            first.run(&killed_at("reassigning"));
+            first.repeat("! trellis group list | grep 'being placed'");
+            second.lose_disk();
+            let [_third] = cluster([3]);
+            first.repeat("trellis group replace 1 10.0.0.3:11301 --empty");
+            first.run_refused(Procedure::read("relocate").script(), "was replaced");
+            first.repeat("trellis queues list --json | jq -e '.silent_groups == null'");
+            let steps = Procedure::read("relocate-by-hand")
+                .with("FILE", "move-tenant-a/copy-1-of-shard-0.trellis")
+                .with("HOST", &first.host())
+                .with("QUEUE", "tenant-a.mail --tube tenant-a.bills");
+            // Repeating the import adds nothing.
+            for step in ["queues set", "import", "queues set", "import", "resume"] {
+                first.run(&steps.command(step));
+            }
+            jobs.take_once(&first);
+        });
+    }
+
+    #[test]
+    fn the_script_of_release_0_6_0_still_moves_a_tenant() {
+        let test = "moving::nightly::the_script_of_release_0_6_0_still_moves_a_tenant";
+        with_machines(test, || {
+            let [first, second] = two_shards();
+            let jobs = put_jobs(&first);
+            // These machines serve beanstalkd clients only at their own address.
+            let target = format!("{} --api 127.0.0.1:11303", first.address());
+            let script = SCRIPT_OF_0_6_0.replace("127.0.0.1:11300", &target);
+            fs::write(first.path("/etc/trellis/move.sh"), script).expect("a file");
+            first.run("sh -e /etc/trellis/move.sh");
+            assert_moved(&second, &jobs);
+        });
+    }
 }
 
 #[test]
@@ -88,47 +133,6 @@ fn a_tenant_moves_as_printed() {
         let jobs = put_jobs(&first);
         first.repeat(Procedure::read("relocate-dry-run").script());
         first.run_confirming(Procedure::read("relocate").script());
-        assert_moved(&second, &jobs);
-    });
-}
-
-#[test]
-fn the_copy_of_an_abandoned_move_is_imported_by_hand() {
-    let test = "moving::the_copy_of_an_abandoned_move_is_imported_by_hand";
-    with_machines(test, || {
-        let [first, second] = two_shards();
-        let jobs = put_jobs(&first);
-        first.repeat(Procedure::read("relocate-dry-run").script());
-        first.run(&killed_at("reassigning"));
-        first.repeat("! trellis group list | grep 'being placed'");
-        second.lose_disk();
-        let [_third] = cluster([3]);
-        first.repeat("trellis group replace 1 10.0.0.3:11301 --empty");
-        first.run_refused(Procedure::read("relocate").script(), "was replaced");
-        first.repeat("trellis queues list --json | jq -e '.silent_groups == null'");
-        let steps = Procedure::read("relocate-by-hand")
-            .with("FILE", "move-tenant-a/copy-1-of-shard-0.trellis")
-            .with("HOST", &first.host())
-            .with("QUEUE", "tenant-a.mail --tube tenant-a.bills");
-        // Repeating the import adds nothing.
-        for step in ["queues set", "import", "queues set", "import", "resume"] {
-            first.run(&steps.command(step));
-        }
-        jobs.take_once(&first);
-    });
-}
-
-#[test]
-fn the_script_of_release_0_6_0_still_moves_a_tenant() {
-    let test = "moving::the_script_of_release_0_6_0_still_moves_a_tenant";
-    with_machines(test, || {
-        let [first, second] = two_shards();
-        let jobs = put_jobs(&first);
-        // These machines serve beanstalkd clients only at their own address.
-        let target = format!("{} --api 127.0.0.1:11303", first.address());
-        let script = SCRIPT_OF_0_6_0.replace("127.0.0.1:11300", &target);
-        fs::write(first.path("/etc/trellis/move.sh"), script).expect("a file");
-        first.run("sh -e /etc/trellis/move.sh");
         assert_moved(&second, &jobs);
     });
 }

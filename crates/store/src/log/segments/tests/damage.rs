@@ -16,18 +16,22 @@ fn filled_log() -> (LogDir, DiskImage, LogContents) {
     (dir, image, expected)
 }
 
-/// Fault 33: no flipped bit in a header can make a sector look unwritten.
-#[test]
-fn every_flipped_bit_of_a_sector_header_is_rejected() {
-    let (_dir, image, _) = filled_log();
-    for (path, sector, _) in sector_headers(&image) {
-        for bit in 0..24 * 8 {
-            let mut damaged = image.clone();
-            damaged.get_mut(&path).unwrap()[sector * SECTOR_BYTES + bit / 8] ^= 1 << (bit % 8);
-            assert!(
-                is_rejected(&damaged),
-                "bit {bit} of sector {sector} of {path:?}"
-            );
+mod in_memory {
+    use super::*;
+
+    /// Fault 33: no flipped bit in a header can make a sector look unwritten.
+    #[test]
+    fn every_flipped_bit_of_a_sector_header_is_rejected() {
+        let (_dir, image, _) = filled_log();
+        for (path, sector, _) in sector_headers(&image) {
+            for bit in 0..24 * 8 {
+                let mut damaged = image.clone();
+                damaged.get_mut(&path).unwrap()[sector * SECTOR_BYTES + bit / 8] ^= 1 << (bit % 8);
+                assert!(
+                    is_rejected(&damaged),
+                    "bit {bit} of sector {sector} of {path:?}"
+                );
+            }
         }
     }
 }

@@ -55,75 +55,79 @@ fn record_deleted_files(deleted: &mut DiskImage, before: &DiskImage, after: &Dis
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+mod in_memory {
+    use super::*;
 
-    /// Fault 31, repeatedly. Each power failure may tear a write that the previous one tore too,
-    /// and may restore deleted files. The next run may use another segment size.
-    #[test]
-    fn the_log_survives_repeated_power_failures(runs in prop::collection::vec(run_strategy(), 1..14)) {
-        let mut dir = LogDir::new().without_syncs();
-        let mut expected = LogContents::default();
-        let mut next = 0_u64;
-        let mut deleted = DiskImage::new();
-        for (number, run) in runs.iter().enumerate() {
-            let log = dir.open();
-            prop_assert_eq!(read_contents(&log), expected.clone(), "run {}", number);
-            let mut before = (dir.segment_files(), expected.clone(), next);
-            for (position, (bytes, kept)) in run.writes.iter().enumerate() {
-                before = (dir.segment_files(), expected.clone(), next);
-                let frame = vec![(number * 16 + position) as u8; *bytes];
-                let mut ops = Vec::new();
-                let first = next.saturating_sub(*kept);
-                if position % 3 == 2 {
-                    ops.push(LogOp::Remove { range: 0..first });
-                    expected.frames = expected.frames.split_off(&first);
-                }
-                if position % 7 == 6 && next > first + 2 {
-                    let cut = next - 2;
-                    ops.push(LogOp::Remove { range: cut..next });
-                    expected.frames.split_off(&cut);
-                    next = cut;
-                }
-                ops.push(LogOp::Put { index: next, frame: &frame });
-                if position + 1 == run.writes.len() {
-                    let value = vec![run.vote; 40];
-                    ops.push(LogOp::SetValue { name: "vote", value: value.clone() });
-                    expected.named_values.insert("vote".into(), value);
-                }
-                expected.frames.insert(next, frame.clone());
-                next += 1;
-                log.write(&ops).unwrap();
-                record_deleted_files(&mut deleted, &before.0, &dir.segment_files());
-            }
-            drop(log);
-            let after = dir.segment_files();
-            record_deleted_files(&mut deleted, &before.0, &after);
-            let has_oversized_file = after.iter().any(|(path, bytes)| {
-                bytes.len() != dir.options.segment_bytes && !before.0.contains_key(path)
-            });
-            let mut image = after.clone();
-            if !has_oversized_file {
-                let sectors = changed_sectors(&before.0, &after);
-                let lost = sectors.into_iter().zip(run.lost.iter().cycle());
-                let lost: Vec<_> = lost.filter(|(_, lost)| **lost).map(|(item, _)| item).collect();
-                image = revert_sectors(&before.0, &after, &lost);
-                if !lost.is_empty() {
-                    // A file is deleted only after the write that freed it is synced, so restore
-                    // the deleted files.
-                    for (path, bytes) in &before.0 {
-                        image.entry(path.clone()).or_insert_with(|| bytes.clone());
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(96))]
+
+        /// Fault 31, repeatedly. Each power failure may tear a write that the previous one tore
+        /// too, and may restore deleted files. The next run may use another segment size.
+        #[test]
+        fn the_log_survives_repeated_power_failures(runs in prop::collection::vec(run_strategy(), 1..14)) {
+            let mut dir = LogDir::new().without_syncs();
+            let mut expected = LogContents::default();
+            let mut next = 0_u64;
+            let mut deleted = DiskImage::new();
+            for (number, run) in runs.iter().enumerate() {
+                let log = dir.open();
+                prop_assert_eq!(read_contents(&log), expected.clone(), "run {}", number);
+                let mut before = (dir.segment_files(), expected.clone(), next);
+                for (position, (bytes, kept)) in run.writes.iter().enumerate() {
+                    before = (dir.segment_files(), expected.clone(), next);
+                    let frame = vec![(number * 16 + position) as u8; *bytes];
+                    let mut ops = Vec::new();
+                    let first = next.saturating_sub(*kept);
+                    if position % 3 == 2 {
+                        ops.push(LogOp::Remove { range: 0..first });
+                        expected.frames = expected.frames.split_off(&first);
                     }
-                    (expected, next) = (before.1, before.2);
+                    if position % 7 == 6 && next > first + 2 {
+                        let cut = next - 2;
+                        ops.push(LogOp::Remove { range: cut..next });
+                        expected.frames.split_off(&cut);
+                        next = cut;
+                    }
+                    ops.push(LogOp::Put { index: next, frame: &frame });
+                    if position + 1 == run.writes.len() {
+                        let value = vec![run.vote; 40];
+                        ops.push(LogOp::SetValue { name: "vote", value: value.clone() });
+                        expected.named_values.insert("vote".into(), value);
+                    }
+                    expected.frames.insert(next, frame.clone());
+                    next += 1;
+                    log.write(&ops).unwrap();
+                    record_deleted_files(&mut deleted, &before.0, &dir.segment_files());
                 }
+                drop(log);
+                let after = dir.segment_files();
+                record_deleted_files(&mut deleted, &before.0, &after);
+                let has_oversized_file = after.iter().any(|(path, bytes)| {
+                    bytes.len() != dir.options.segment_bytes && !before.0.contains_key(path)
+                });
+                let mut image = after.clone();
+                if !has_oversized_file {
+                    let sectors = changed_sectors(&before.0, &after);
+                    let lost = sectors.into_iter().zip(run.lost.iter().cycle());
+                    let lost: Vec<_> = lost.filter(|(_, lost)| **lost).map(|(item, _)| item).collect();
+                    image = revert_sectors(&before.0, &after, &lost);
+                    if !lost.is_empty() {
+                        // A file is deleted only after the write that freed it is synced, so
+                        // restore the deleted files.
+                        for (path, bytes) in &before.0 {
+                            image.entry(path.clone()).or_insert_with(|| bytes.clone());
+                        }
+                        (expected, next) = (before.1, before.2);
+                    }
+                }
+                for ((path, bytes), _) in deleted.iter().zip(run.reappearing.iter().cycle()).filter(|item| *item.1) {
+                    image.entry(path.clone()).or_insert_with(|| bytes.clone());
+                }
+                dir = LogDir::from_image(&image).without_syncs();
+                dir.options.segment_bytes = run.sectors * SECTOR_BYTES;
             }
-            for ((path, bytes), _) in deleted.iter().zip(run.reappearing.iter().cycle()).filter(|item| *item.1) {
-                image.entry(path.clone()).or_insert_with(|| bytes.clone());
-            }
-            dir = LogDir::from_image(&image).without_syncs();
-            dir.options.segment_bytes = run.sectors * SECTOR_BYTES;
+            prop_assert_eq!(dir.contents(), expected);
         }
-        prop_assert_eq!(dir.contents(), expected);
     }
 }
 
