@@ -103,7 +103,7 @@ impl ClientDrain {
 
 /// Returns the reply to a refused reserve, and its delay. A pull without a timeout gets none,
 /// because its caller can cancel it.
-fn refused_reserve_reply(request: &SessionRequest) -> Option<(SessionReply, Duration)> {
+pub(crate) fn refused_reserve_reply(request: &SessionRequest) -> Option<(SessionReply, Duration)> {
     let timed_out = |Seconds(timeout)| {
         let delay = Duration::from_secs(timeout.into()).min(REPLY_DELAY_MAX);
         (SessionReply::TimedOut, delay)

@@ -86,6 +86,9 @@ pub(crate) struct RequestProperties {
     /// It can be retried even if it may have been executed: it is read-only, or its effect ends
     /// with the session.
     pub(crate) is_retryable: bool,
+    /// It is a put or a write to one job that reserves nothing. A router starts other requests
+    /// before it has the reply.
+    pub(crate) is_pipelined_write: bool,
     /// Its reply may report a tube as empty or missing.
     pub(crate) inspects_tube: bool,
     /// It is a write that goes to the group that owns its tube.
@@ -98,6 +101,18 @@ pub(crate) struct RequestProperties {
     pub(crate) body_bytes: usize,
     /// It may give the session the reservation of the job that it names.
     pub(crate) may_take_over: bool,
+}
+
+impl RequestProperties {
+    /// Whether it is `reserve-with-timeout 0`.
+    pub(crate) fn is_poll(&self) -> bool {
+        self.timeout == Some(Seconds(0))
+    }
+
+    /// Whether it is a reserve that may wait for a job.
+    pub(crate) fn may_block(&self) -> bool {
+        self.is_reserve && !self.is_poll()
+    }
 }
 
 impl SessionRequest {
@@ -119,6 +134,7 @@ impl SessionRequest {
         match request {
             Request::Put { body, .. } => RequestProperties {
                 body_bytes: body.len(),
+                is_pipelined_write: true,
                 writes_tube: true,
                 ..plain
             },
@@ -132,8 +148,20 @@ impl SessionRequest {
                 timeout: Some(*timeout),
                 ..reserve
             },
-            Request::ReserveJob(_) | Request::Touch(_) => RequestProperties {
+            Request::ReserveJob(_) => RequestProperties {
                 may_take_over: true,
+                ..plain
+            },
+            Request::Touch(_) => RequestProperties {
+                may_take_over: true,
+                is_pipelined_write: true,
+                ..plain
+            },
+            Request::Delete(_)
+            | Request::Release { .. }
+            | Request::Bury { .. }
+            | Request::KickJob(_) => RequestProperties {
+                is_pipelined_write: true,
                 ..plain
             },
             Request::PeekReady
@@ -153,10 +181,6 @@ impl SessionRequest {
             Request::Use(_)
             | Request::Watch(_)
             | Request::Ignore(_)
-            | Request::Delete(_)
-            | Request::Release { .. }
-            | Request::Bury { .. }
-            | Request::KickJob(_)
             | Request::ListTubesWatched
             | Request::ListTubeUsed
             | Request::Quit => plain,

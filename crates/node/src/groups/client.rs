@@ -134,7 +134,7 @@ impl RouterTask {
             if let Some((_, table)) =
                 current.filter(|(_, table)| table.version != self.router.table_version())
             {
-                self.router.update_table(table, time::now());
+                self.router.update_table(table);
             }
             let drain = *drain_state.borrow_and_update();
             let next_check = drain.map(|drain| self.advance_drain(drain));

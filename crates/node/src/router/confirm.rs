@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use trellis_types::GroupId;
 
-use super::{GroupRequest, JobAvailability, RouteState, Router, pending::Confirmation};
+use super::{JobAvailability, RouteState, Router, pending::Confirmation};
 use crate::SessionReply;
 
 /// How long after the request a reservation in another group is certain to outlast a broken link.
@@ -21,8 +21,8 @@ const TRUSTED_AGE_MAX: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Router {
-    /// Completes the request at `index` with a reply from `group`. A reservation that may be stale
-    /// is confirmed first.
+    /// Completes the request at `index` with a reply from `group`. A job from another group is
+    /// withheld until it is the request's turn, because it may become stale meanwhile.
     pub(super) fn complete(
         &mut self,
         index: usize,
@@ -30,113 +30,69 @@ impl Router {
         reply: SessionReply,
         now: Instant,
     ) {
-        let sent_at = self.slots[index].sent_at;
+        if group != self.home && matches!(reply, SessionReply::Reserved { .. }) {
+            self.slots[index].state = RouteState::Confirming(Confirmation {
+                group,
+                reply,
+                poll_number: None,
+                next_poll: now,
+            });
+        } else {
+            self.slots[index].state = self.finish(index, reply);
+        }
+    }
+
+    /// Returns the next state of the first request, whose job is withheld.
+    pub(super) fn advance_confirmation(
+        &mut self,
+        mut confirmation: Confirmation,
+        now: Instant,
+    ) -> RouteState {
+        let sent_at = self.slots[0].sent_at;
         let is_fresh = sent_at.is_some_and(|sent_at| now - sent_at < TRUSTED_AGE_MAX);
-        if group == self.home || is_fresh || !matches!(reply, SessionReply::Reserved { .. }) {
-            self.track_reservations(index, &reply);
-            self.slots[index].state = RouteState::Done(reply);
-            return;
+        if is_fresh {
+            return self.finish(0, confirmation.reply);
         }
-        self.slots[index].state = RouteState::Confirming(Confirmation {
-            group,
-            reply,
-            poll_number: None,
-            retry_at: Some(now),
-        });
-        self.poll_confirmation(now);
+        self.unavailable_since
+            .entry(confirmation.group)
+            .or_insert(now);
+        if confirmation.poll_number.is_none() && confirmation.next_poll <= now {
+            confirmation.poll_number = Some(self.poll(confirmation.group, Vec::new(), false));
+        }
+        RouteState::Confirming(confirmation)
     }
 
-    /// Sends the confirmation poll if it is due.
-    pub(super) fn poll_confirmation(&mut self, now: Instant) {
-        let number = self.last_poll_number + 1;
-        let Some(confirming) = self.confirming() else {
-            return;
-        };
-        if confirming
-            .retry_at
-            .take_if(|retry_at| *retry_at <= now)
-            .is_none()
-        {
-            return;
-        }
-        confirming.poll_number = Some(number);
-        let group = confirming.group;
-        // After a retry, a later request may have polled first. This poll replaces that one.
-        for slot in &mut self.slots {
-            if let RouteState::Confirming(later) = &mut slot.state
-                && later.poll_number.take_if(|sent| *sent != number).is_some()
-            {
-                later.retry_at = Some(now);
-            }
-        }
-        self.last_poll_number = number;
-        self.send_control(
-            group,
-            GroupRequest::Poll {
-                number,
-                tubes: Vec::new(),
-                long_poll: false,
-            },
-        );
-    }
-
-    /// Handles a poll result if a confirmation is waiting for it, and returns whether one was.
+    /// Handles a poll result, if the first request needs it to confirm its job.
     pub(super) fn on_confirmation(
         &mut self,
-        group: GroupId,
         number: u64,
         availability: Option<JobAvailability>,
         now: Instant,
-    ) -> bool {
-        let is_match = |confirming: &&mut Confirmation| {
-            confirming.group == group && confirming.poll_number == Some(number)
+    ) {
+        let Some(RouteState::Confirming(confirmation)) = self.first_state() else {
+            return;
         };
-        let Some(confirming) = self.confirming().filter(is_match) else {
-            return false;
-        };
+        if confirmation.poll_number != Some(number) {
+            return;
+        }
         match availability {
             None => {
-                confirming.poll_number = None;
-                confirming.retry_at = Some(now + RETRY_DELAY);
+                confirmation.poll_number = None;
+                confirmation.next_poll = now + RETRY_DELAY;
             }
-            Some(JobAvailability {
-                has_reservations: true,
-                ..
-            }) => {
-                let reply = std::mem::replace(&mut confirming.reply, SessionReply::TimedOut);
-                if let Some(index) = self.confirming_index() {
-                    self.track_reservations(index, &reply);
-                    self.slots[index].state = RouteState::Done(reply);
+            Some(availability) if availability.has_reservations => {
+                let reply = std::mem::replace(&mut confirmation.reply, SessionReply::TimedOut);
+                self.slots[0].state = self.finish(0, reply);
+            }
+            // This also concerns later requests. Otherwise a job that the first one gets on its
+            // retry would confirm their lost jobs.
+            Some(_) => {
+                for index in 0..self.slots.len() {
+                    if matches!(self.slots[index].state, RouteState::Confirming(_)) {
+                        self.slots[index].state = self.retry_or_fail(&self.slots[index], now);
+                    }
                 }
             }
-            Some(_) => self.retry_unconfirmed(group, now),
         }
-        true
-    }
-
-    /// If a reservation in `group` awaits confirmation, queues its request again. The reservation
-    /// ended before the client learned of it.
-    pub(super) fn retry_unconfirmed(&mut self, group: GroupId, retry_at: Instant) {
-        if self
-            .confirming()
-            .is_some_and(|confirming| confirming.group == group)
-            && let Some(index) = self.confirming_index()
-        {
-            self.slots[index].state = RouteState::Queued(Some(retry_at));
-        }
-    }
-
-    fn confirming_index(&self) -> Option<usize> {
-        let mut slots = self.slots.iter();
-        slots.position(|slot| matches!(slot.state, RouteState::Confirming(_)))
-    }
-
-    fn confirming(&mut self) -> Option<&mut Confirmation> {
-        self.slots
-            .iter_mut()
-            .find_map(|slot| match &mut slot.state {
-                RouteState::Confirming(confirming) => Some(confirming),
-                _ => None,
-            })
     }
 }

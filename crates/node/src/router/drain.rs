@@ -6,9 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use trellis_types::{ConnectionId, Seconds};
+use trellis_types::ConnectionId;
 
-use super::{GroupRequest, RouteState, Router, RouterAction, pending::ReservePhase};
+use super::{RouteState, Router};
 use crate::{
     CloseReason, SessionReply, SessionRequest,
     drain_policy::{ClientDrain, ConnectionActivity, DrainAction},
@@ -19,7 +19,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(700);
 
 impl Router {
-    /// Takes the next step of a drain. The first call ends the blocked reserves.
+    /// Takes the next step of a drain. The first call ends a blocked reserve.
     pub(crate) fn advance_drain(
         &mut self,
         drain: ClientDrain,
@@ -28,9 +28,8 @@ impl Router {
         now: Instant,
     ) {
         if self.quiet_since.is_none() {
-            self.end_blocked_reserves();
+            self.reroute_reserve();
         }
-        self.cancel_reserve();
         self.poll_reservations(now);
         let activity = ConnectionActivity {
             id,
@@ -61,22 +60,19 @@ impl Router {
             return false;
         }
         let is_only_request = self.slots.len() == 1;
-        if let Some(slot) = self.slots.front_mut() {
-            let request = slot.request.properties();
-            if !is_only_request || !request.is_reserve || request.timeout == Some(Seconds(0)) {
+        if let Some(slot) = self.slots.front() {
+            if !is_only_request || !slot.request.properties().may_block() {
                 return false;
             }
             match &slot.state {
                 RouteState::Sent(group) if *group == self.home => return true,
                 // A job may be on its way. Otherwise the reserve is queued again.
-                RouteState::Sent(group) if !slot.rerouted => {
-                    slot.rerouted = true;
-                    self.actions
-                        .push(RouterAction::Control(*group, GroupRequest::EndWait));
+                RouteState::Sent(_) => {
+                    self.reroute_reserve();
                     return false;
                 }
                 RouteState::Queued(_) => {}
-                RouteState::Reserving(reserve) if reserve.phase != ReservePhase::Reserving => {}
+                RouteState::Reserving(reserve) if !reserve.is_reserving() => {}
                 _ => return false,
             }
         }
@@ -98,30 +94,11 @@ impl Router {
         {
             return;
         }
-        self.last_poll_number += 1;
-        let number = self.last_poll_number;
-        self.reservations_poll = Some((number, now));
+        self.reservations_poll = Some((self.last_poll_number, now));
         let groups: BTreeSet<_> = self.reserved_jobs.iter().map(|job| job.group()).collect();
-        for group in groups
-            .into_iter()
-            .filter(|group| self.sessions.contains_key(group))
-        {
-            let poll = GroupRequest::Poll {
-                number,
-                tubes: Vec::new(),
-                long_poll: false,
-            };
-            self.actions.push(RouterAction::Control(group, poll));
-        }
-    }
-
-    fn end_blocked_reserves(&mut self) {
-        for slot in &self.slots {
-            if let RouteState::Sent(group) = slot.state
-                && slot.request.properties().is_reserve
-            {
-                self.actions
-                    .push(RouterAction::Control(group, GroupRequest::EndWait));
+        for group in groups {
+            if self.sessions.contains_key(&group) {
+                self.poll(group, Vec::new(), false);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Handles a router's timers and the events from its group sessions.
+//! Handles the events from a router's group sessions.
 
 use std::{
     collections::VecDeque,
@@ -9,8 +9,10 @@ use trellis_types::GroupId;
 use trellis_wire::beanstalk::{ProtocolError, Request};
 
 use super::{
-    ExpectedReply, GroupEvent, GroupSessionEnd, REFERENCE_TIMEOUT, RETRY_DELAY, RouteState, Router,
-    RouterAction, plan::reports_empty_tube,
+    ExpectedReply, GroupEvent, GroupSessionEnd, REFERENCE_TIMEOUT, RouteState, Router,
+    RouterAction,
+    pending::{Confirmation, ReservePhase},
+    plan::reports_empty_tube,
 };
 use crate::{CloseReason, SessionReply, SessionRequest, request::RequestStats};
 
@@ -25,41 +27,56 @@ impl Router {
                 for reply in replies {
                     let session = self.sessions.get_mut(&group);
                     let expected = session.and_then(VecDeque::pop_front);
-                    self.on_reply(
-                        expected.unwrap_or(ExpectedReply::Discard),
-                        group,
-                        reply,
-                        version,
-                        now,
-                    );
-                }
-            }
-            GroupEvent::PollResult(number, availability)
-                if self
-                    .reservations_poll
-                    .is_some_and(|(poll, _)| poll == number) =>
-            {
-                if availability.is_some_and(|poll| !poll.has_reservations) {
-                    self.clear_reservations(group);
+                    let expected = expected.unwrap_or(ExpectedReply::Discard);
+                    if self.shows_working_session(group, expected, &reply, now) {
+                        self.unavailable_since.remove(&group);
+                    }
+                    self.on_reply(expected, group, reply, version, now);
                 }
             }
             GroupEvent::PollResult(number, availability) => {
-                if !self.on_confirmation(group, number, availability, now) {
-                    self.on_poll_result(group, number, availability, now);
+                let is_notification = self.pending_polls.get(&group) != Some(&number);
+                if !is_notification {
+                    self.pending_polls.remove(&group);
                 }
+                if let Some(availability) = availability {
+                    self.unavailable_since.remove(&group);
+                    let is_current = self.reservations_poll.is_some_and(|(old, _)| number > old);
+                    if is_current && !availability.has_reservations {
+                        self.clear_reservations(group);
+                    }
+                }
+                self.on_confirmation(number, availability, now);
+                self.on_poll_result(group, number, is_notification, availability, now);
             }
             GroupEvent::Ended(end) => self.on_session_end(group, end, now),
         }
     }
 
+    /// Whether a reply shows that `group` is available. The tube references of a new session do not
+    /// while a request is due. Otherwise sessions that keep breaking would delay it forever.
+    fn shows_working_session(
+        &self,
+        group: GroupId,
+        expected: ExpectedReply,
+        reply: &SessionReply,
+        now: Instant,
+    ) -> bool {
+        let owes_reply = self.slots.front().is_some_and(|slot| {
+            matches!(slot.state, RouteState::Sent(to) if to == group) && slot.is_due(now)
+        });
+        let is_unrelated = owes_reply && matches!(expected, ExpectedReply::Discard);
+        !is_unrelated && !matches!(reply, SessionReply::InternalError)
+    }
+
     /// Converts a slot's number into its index, or returns `None` if the slot has left the
     /// pipeline.
-    pub(super) fn slot_index(&self, number: u64) -> Option<usize> {
+    fn slot_index(&self, number: u64) -> Option<usize> {
         let index = usize::try_from(number.checked_sub(self.first_number)?).ok()?;
         (index < self.slots.len()).then_some(index)
     }
 
-    pub(super) fn on_reply(
+    fn on_reply(
         &mut self,
         expected: ExpectedReply,
         group: GroupId,
@@ -73,51 +90,55 @@ impl Router {
                 SessionReply::Kicked(_) => self.fence_checked_version = version,
                 _ => self.close(CloseReason::Fenced),
             },
-            ExpectedReply::Reply(number) => {
-                self.in_flight = self.in_flight.saturating_sub(1);
-                let Some(index) = self.slot_index(number) else {
-                    return;
-                };
-                let slot = &mut self.slots[index];
-                let retry_at = match &reply {
-                    // Unsent requests wait for the retry. A later put that is already in flight can
-                    // still overtake this one, if the group starts to accept the tube between the
-                    // two.
-                    SessionReply::WrongGroup => Some(now + RETRY_DELAY),
-                    SessionReply::TimedOut if slot.rerouted && !self.has_hung_up => Some(now),
-                    // The group has a newer routing table, so the tube may only appear empty
-                    // because it has moved.
-                    reply
-                        if version > self.table.version
-                            && reports_empty_tube(&slot.request, reply) =>
-                    {
-                        Some(now + RETRY_DELAY)
-                    }
-                    _ => None,
-                };
-                if let Some(retry_at) = retry_at {
-                    slot.state = RouteState::Queued(Some(retry_at));
-                    self.restart_later_timeouts(index, now);
-                    return;
+            ExpectedReply::Reply(number) => match self.slot_index(number) {
+                Some(index) => self.on_request_reply(index, group, reply, version, now),
+                // The client has been told that its reserve failed. Only the end of the session
+                // returns the job.
+                None if matches!(reply, SessionReply::Reserved { .. }) => {
+                    self.close(CloseReason::Fenced)
                 }
-                self.complete(index, group, reply, now);
-            }
+                None => {}
+            },
             ExpectedReply::AddReference(number) => {
-                self.in_flight = self.in_flight.saturating_sub(1);
-                if let Some(index) = self.slot_index(number) {
+                if let Some(index) = self.slot_index(number)
+                    && matches!(self.slots[index].state, RouteState::Sent(_))
+                {
                     self.slots[index].state = self.on_reference_added(index, number, reply);
                 }
             }
             ExpectedReply::DropReference(number) => self.on_reference_dropped(number),
-            ExpectedReply::Reserve => self.on_reserve_result(group, reply, now),
             ExpectedReply::Part(number) => {
                 if let Some(index) = self.slot_index(number)
                     && let RouteState::Gathering(gathering) = &mut self.slots[index].state
                 {
                     gathering.add_part(group, reply);
-                    self.try_finish_gather(index, now);
                 }
             }
+        }
+    }
+
+    /// Handles the reply of `group`, whose table has this version, to the request at `index`.
+    fn on_request_reply(
+        &mut self,
+        index: usize,
+        group: GroupId,
+        reply: SessionReply,
+        version: u64,
+        now: Instant,
+    ) {
+        let slot = &self.slots[index];
+        let is_empty = reports_empty_tube(&slot.request, &reply);
+        // With a newer table, the group may report a tube as empty only because it has moved.
+        let is_misrouted =
+            matches!(reply, SessionReply::WrongGroup) || (is_empty && version > self.table.version);
+        if matches!(slot.state, RouteState::Reserving(_)) {
+            self.on_reserve_result(group, reply, version, now);
+        } else if is_empty && slot.rerouted {
+            self.slots[index].state = RouteState::Queued(None);
+        } else if is_misrouted {
+            self.slots[index].state = self.retry_or_fail(slot, now);
+        } else {
+            self.complete(index, group, reply, now);
         }
     }
 
@@ -143,7 +164,7 @@ impl Router {
         RouteState::Done(reply)
     }
 
-    pub(super) fn on_reference_dropped(&mut self, number: u64) {
+    fn on_reference_dropped(&mut self, number: u64) {
         if let Some(index) = self.slot_index(number)
             && let RouteState::DroppingReference(reply) = &mut self.slots[index].state
         {
@@ -152,8 +173,14 @@ impl Router {
         }
     }
 
+    /// Returns the final state of the request at `index`.
+    pub(super) fn finish(&mut self, index: usize, reply: SessionReply) -> RouteState {
+        self.track_reservations(index, &reply);
+        RouteState::Done(reply)
+    }
+
     /// Updates the set of jobs that the client has reserved.
-    pub(super) fn track_reservations(&mut self, index: usize, reply: &SessionReply) {
+    fn track_reservations(&mut self, index: usize, reply: &SessionReply) {
         if matches!(reply, SessionReply::Reserved { .. } | SessionReply::Touched) {
             // Discard any pending query of the client's reservations, because its result may not
             // reflect this reserve or touch.
@@ -205,7 +232,7 @@ impl Router {
     /// Handles the end of a group session. If it was in another group, its requests are retried
     /// unless the client had a reservation there or the outcome of a write is unknown. In those
     /// cases, and for the home group, the connection closes.
-    pub(super) fn on_session_end(&mut self, group: GroupId, end: GroupSessionEnd, now: Instant) {
+    fn on_session_end(&mut self, group: GroupId, end: GroupSessionEnd, now: Instant) {
         let Some(outstanding) = self.sessions.remove(&group) else {
             return;
         };
@@ -247,62 +274,37 @@ impl Router {
             self.close(reason);
             return;
         }
-        let retry_at = now + RECONNECT_DELAY;
+        self.unavailable_since.entry(group).or_insert(now);
+        self.pending_polls.remove(&group);
         for expected in outstanding {
-            match expected {
-                ExpectedReply::Reply(number) | ExpectedReply::AddReference(number) => {
-                    self.in_flight = self.in_flight.saturating_sub(1);
-                    if let Some(index) = self.slot_index(number) {
-                        self.slots[index].state = RouteState::Queued(Some(retry_at));
-                    }
-                }
-                ExpectedReply::Part(number) => {
-                    if let Some(index) = self.slot_index(number)
-                        && let RouteState::Gathering(gathering) = &mut self.slots[index].state
-                    {
-                        gathering.mark_missing(group);
-                        self.try_finish_gather(index, now);
-                    }
-                }
-                ExpectedReply::Reserve => {
-                    self.on_reserve_result(group, SessionReply::InternalError, now)
-                }
-                // The session's tube references ended with it.
-                ExpectedReply::DropReference(number) => self.on_reference_dropped(number),
-                ExpectedReply::FenceCheck(_) | ExpectedReply::Discard => {}
+            // The session's tube references ended with it.
+            if let ExpectedReply::DropReference(number) = expected {
+                self.on_reference_dropped(number);
             }
         }
-        self.retry_unconfirmed(group, retry_at);
-        self.on_polled_session_lost(group, now);
-        if self.keeps_tube_in(group) {
-            // Until then, an empty tube that only this client uses does not exist.
-            let delay = match end {
-                GroupSessionEnd::Unreachable => REFERENCE_TIMEOUT,
-                _ => RECONNECT_DELAY,
-            };
-            self.reopen_at.insert(group, now + delay);
+        for slot in &mut self.slots {
+            match &mut slot.state {
+                RouteState::Sent(to) | RouteState::Confirming(Confirmation { group: to, .. })
+                    if *to == group =>
+                {
+                    slot.state = RouteState::Queued(Some(now + RECONNECT_DELAY));
+                }
+                RouteState::Reserving(reserve)
+                    if reserve.phase == ReservePhase::Reserving(group) =>
+                {
+                    reserve.phase = ReservePhase::Polling;
+                    reserve.set_result(group, None);
+                }
+                RouteState::Reserving(reserve) => reserve.set_result(group, None),
+                RouteState::Gathering(gathering) => gathering.on_session_end(group),
+                _ => {}
+            }
         }
-    }
-
-    /// Handles expired timers.
-    pub(super) fn on_timer(&mut self, now: Instant) {
-        if self.quit_deadline.is_some_and(|deadline| deadline <= now) {
-            self.close(CloseReason::Quit);
-        }
-        match self.slots.front().map(|slot| &slot.state) {
-            Some(RouteState::Gathering(_)) => self.try_finish_gather(0, now),
-            Some(RouteState::Reserving(_)) => self.advance_reserve(now),
-            _ => {}
-        }
-    }
-
-    /// Completes a combined reply if all parts have arrived or its deadline has passed.
-    pub(super) fn try_finish_gather(&mut self, index: usize, now: Instant) {
-        let home = self.home;
-        if let RouteState::Gathering(gathering) = &mut self.slots[index].state
-            && let Some(reply) = gathering.combine(home, now)
-        {
-            self.slots[index].state = RouteState::Done(reply);
-        }
+        // Until then, an empty tube that only this client uses does not exist.
+        let delay = match end {
+            GroupSessionEnd::Unreachable if self.slots.is_empty() => REFERENCE_TIMEOUT,
+            _ => RECONNECT_DELAY,
+        };
+        self.reopen_at.insert(group, now + delay);
     }
 }

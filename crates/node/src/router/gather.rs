@@ -9,7 +9,8 @@ use trellis_queue::ServerView;
 use trellis_types::GroupId;
 use trellis_wire::beanstalk::Request;
 
-use crate::{ServerStats, SessionReply, SessionRequest};
+use super::{ExpectedReply, Router};
+use crate::{ServerStats, SessionReply};
 
 /// `stats` omits a group that takes longer than this, and reports the omission.
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -17,48 +18,57 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The replies to a request that was sent to all groups, as collected so far.
 pub(super) struct PartialReplies {
     parts: BTreeMap<GroupId, SessionReply>,
-    pending: BTreeSet<GroupId>,
+    /// The groups that have not replied, each with `true` if its current session has the request.
+    pending: BTreeMap<GroupId, bool>,
     missing: BTreeSet<GroupId>,
-    deadline: Instant,
+    pub(super) deadline: Instant,
 }
 
-impl PartialReplies {
-    pub(super) fn new(
-        request: &SessionRequest,
-        groups: Vec<GroupId>,
-        now: Instant,
-        group_timeout: Duration,
-    ) -> Self {
-        let is_stats = matches!(request.as_beanstalk(), Some(Request::Stats));
-        Self {
+impl Router {
+    /// Returns the first state of the first request, which goes to all groups.
+    pub(super) fn start_gather(&self, now: Instant) -> PartialReplies {
+        let timeout = match self.slots[0].request.as_beanstalk() {
+            Some(Request::Stats) => STATS_TIMEOUT.min(self.group_timeout),
+            _ => self.group_timeout,
+        };
+        let groups = self.table.groups.iter();
+        let live = groups.filter(|group| !group.addresses.is_empty());
+        PartialReplies {
             parts: BTreeMap::new(),
-            pending: groups.into_iter().collect(),
+            pending: live.map(|group| (group.number, false)).collect(),
             missing: BTreeSet::new(),
-            deadline: now
-                + if is_stats {
-                    STATS_TIMEOUT.min(group_timeout)
-                } else {
-                    group_timeout
-                },
+            deadline: now + timeout,
         }
     }
 
-    pub(super) fn deadline(&self) -> Instant {
-        self.deadline
+    /// Sends the first request to the groups that lack it, unless they are down.
+    pub(super) fn request_parts(&mut self, replies: &mut PartialReplies) {
+        let unsent = replies.pending.iter().filter(|(_, is_sent)| !**is_sent);
+        for group in unsent.map(|(group, _)| *group).collect::<Vec<_>>() {
+            if self.down_groups.contains(&group) {
+                replies.add_part(group, SessionReply::InternalError);
+            } else if self.may_contact(group) {
+                let request = self.with_tubes(&self.slots[0].request, Vec::new());
+                self.send(group, request, ExpectedReply::Part(self.first_number));
+                replies.pending.insert(group, true);
+            }
+        }
     }
+}
 
+impl PartialReplies {
     pub(super) fn add_part(&mut self, group: GroupId, reply: SessionReply) {
         self.pending.remove(&group);
         match reply {
-            SessionReply::InternalError => self.mark_missing(group),
+            SessionReply::InternalError => drop(self.missing.insert(group)),
             reply => drop(self.parts.insert(group, reply)),
         }
     }
 
-    /// Records that this group will not reply.
-    pub(super) fn mark_missing(&mut self, group: GroupId) {
-        self.pending.remove(&group);
-        self.missing.insert(group);
+    pub(super) fn on_session_end(&mut self, group: GroupId) {
+        self.pending
+            .entry(group)
+            .and_modify(|is_sent| *is_sent = false);
     }
 
     /// Returns the combined reply once all groups have responded or the deadline has passed.
@@ -66,7 +76,7 @@ impl PartialReplies {
         if !self.pending.is_empty() && now < self.deadline {
             return None;
         }
-        self.missing.append(&mut self.pending);
+        self.missing.extend(self.pending.keys());
         let home_reply = self.parts.remove(&home);
         let others = std::mem::take(&mut self.parts).into_values();
         Some(match home_reply {

@@ -16,14 +16,14 @@ use std::{
 
 use trellis_queue::RoutingTable;
 use trellis_types::{GroupId, JobId, TubeName};
-use trellis_wire::beanstalk::Request;
 
 use super::{ExpectedReply, GroupRequest, REFERENCE_TIMEOUT, RouteState, Router, RouterAction};
 use crate::{SessionReply, SessionRequest, TubeRefChange};
 
 impl Router {
     /// Applies a new routing table, moving tube references and blocked reserves to the new owners.
-    pub(crate) fn update_table(&mut self, table: Arc<RoutingTable>, now: Instant) {
+    pub(crate) fn update_table(&mut self, table: Arc<RoutingTable>) {
+        let old_groups = self.reserve_groups();
         let old = std::mem::replace(&mut self.table, table);
         // A session that is opened below receives all its references on opening, and must not
         // receive them twice.
@@ -45,23 +45,19 @@ impl Router {
                 self.open(new_owner);
             }
         }
-        let groups = self.reserve_groups();
+        // A reserve that waits in one group keeps its place there, unless it needs another.
+        if old_groups.len() > 1 || old_groups != self.reserve_groups() {
+            self.reroute_reserve();
+        }
         for slot in &mut self.slots {
             match &mut slot.state {
                 RouteState::Queued(not_before) => *not_before = None,
-                RouteState::Sent(group)
-                    if slot.request.properties().is_reserve
-                        && !groups.iter().eq([&*group])
-                        && !slot.rerouted =>
-                {
-                    slot.rerouted = true;
-                    self.actions
-                        .push(RouterAction::Control(*group, GroupRequest::EndWait));
+                RouteState::Sent(_) if !slot.request.properties().may_block() => {
+                    slot.rerouted = true
                 }
                 _ => {}
             }
         }
-        self.restart_poll(now);
     }
 
     /// Returns the tubes that the client refers to, each with `true` if it is watched and `false`
@@ -104,10 +100,9 @@ impl Router {
         }
     }
 
-    pub(super) fn live_groups(&self) -> impl Iterator<Item = GroupId> {
-        let groups = self.table.groups.iter();
-        let live = groups.filter(|group| !group.addresses.is_empty());
-        live.map(|group| group.number)
+    /// Whether it is worth sending to `group`: it is not down, and has not just ended a session.
+    pub(super) fn may_contact(&self, group: GroupId) -> bool {
+        !self.down_groups.contains(&group) && !self.reopen_at.contains_key(&group)
     }
 
     pub(super) fn send(
@@ -123,10 +118,23 @@ impl Router {
         }
     }
 
-    /// Sends a control message. It has no position in the session's sequence of replies.
-    pub(super) fn send_control(&mut self, group: GroupId, control: GroupRequest) {
+    /// Sends a poll, which replaces the previous one in that group, and returns its number.
+    pub(super) fn poll(&mut self, group: GroupId, tubes: Vec<TubeName>, long_poll: bool) -> u64 {
         self.open(group);
-        self.actions.push(RouterAction::Control(group, control));
+        self.last_poll_number += 1;
+        let number = self.last_poll_number;
+        if long_poll {
+            self.pending_polls.remove(&group);
+        } else {
+            self.pending_polls.insert(group, number);
+        }
+        let poll = GroupRequest::Poll {
+            number,
+            tubes,
+            long_poll,
+        };
+        self.actions.push(RouterAction::Control(group, poll));
+        number
     }
 
     /// Opens a session in `group` unless there is one, and registers the client's tube references
@@ -212,43 +220,6 @@ impl Router {
             ExpectedReply::DropReference(number),
         );
         RouteState::DroppingReference(reply)
-    }
-
-    /// Completes a `use`, `watch` or `ignore` whose group has not responded in time. These commands
-    /// change only the state of the connection, so they need not fail. The group receives the
-    /// references when it recovers.
-    pub(super) fn expire_reference_wait(&mut self, now: Instant) {
-        let Some(slot) = self.slots.front_mut() else {
-            return;
-        };
-        if slot
-            .reference_deadline()
-            .is_none_or(|deadline| deadline > now)
-        {
-            return;
-        }
-        match (&mut slot.state, &slot.request) {
-            (RouteState::DroppingReference(reply), _) => {
-                let reply = std::mem::replace(reply, SessionReply::InternalError);
-                slot.state = RouteState::Done(reply);
-            }
-            (
-                RouteState::Sent(group),
-                SessionRequest::Beanstalk(Request::Use(tube) | Request::Watch(tube)),
-            ) if *group != self.home => {
-                let (group, tube) = (*group, tube.clone());
-                for expected in self.sessions.get_mut(&group).into_iter().flatten() {
-                    if matches!(expected, ExpectedReply::AddReference(number) if *number == self.first_number)
-                    {
-                        *expected = ExpectedReply::Discard;
-                    }
-                }
-                self.in_flight = self.in_flight.saturating_sub(1);
-                self.slots[0].state =
-                    self.on_reference_added(0, self.first_number, SessionReply::Using(tube));
-            }
-            _ => {}
-        }
     }
 
     pub(super) fn reopen_due_sessions(&mut self, now: Instant) {

@@ -17,6 +17,9 @@ pub(crate) struct JobAvailability {
     pub(crate) has_reservations: bool,
     /// One of those reservations expires within a second, so a reserve may get `DEADLINE_SOON`.
     pub(crate) deadline_soon: bool,
+    /// The session's node is draining, and waits for those reservations to end. It hands out no
+    /// job, so `ready` is `None`. Releases before 0.8.0 never set this.
+    pub(crate) refuses_reserves: bool,
     /// The version of the group's routing table.
     pub(crate) version: u64,
 }

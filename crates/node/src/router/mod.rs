@@ -10,8 +10,8 @@
 //!
 //! Invariants:
 //! - Replies reach the client in request order.
-//! - Consecutive commands for the same group are pipelined. A command for a different group waits
-//!   for their replies, because two logs have no common order.
+//! - Writes for the same group are pipelined, within the [rules](order) that make retries safe. A
+//!   command for a different group waits for their replies, because two logs have no common order.
 //! - A request that involves several groups, or changes the used tube or the watch list, starts
 //!   only at the front of the pipeline.
 //!
@@ -24,14 +24,15 @@ mod events;
 mod gather;
 mod group_sessions;
 mod messages;
+mod order;
 mod pending;
 mod plan;
 mod reserve;
 mod resumable;
-mod retry;
 mod rights;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -45,7 +46,7 @@ use trellis_wire::beanstalk::Request;
 
 use self::{
     gather::PartialReplies,
-    pending::{Confirmation, MultiGroupReserve},
+    pending::{Confirmation, MultiGroupReserve, ReservePhase},
 };
 use crate::{
     ClientRights, CloseReason, PutTarget, SessionReply, SessionRequest, TubeRefChange, WriteTag,
@@ -61,8 +62,8 @@ pub(crate) use messages::{
 /// is also the delay before tube references are restored in a group that was unreachable.
 const REFERENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The delay before a command is retried because the routing table is changing or out of date.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// A group that has been unavailable for this long no longer delays the jobs of the others.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An effect for the router's caller to perform. Actions must be performed in order.
 #[derive(Debug)]
@@ -101,18 +102,15 @@ pub(crate) struct Router {
     first_number: u64,
     /// The open group sessions, each with the replies that are expected from it, in order.
     sessions: BTreeMap<GroupId, VecDeque<ExpectedReply>>,
-    /// The number of single-group commands that have been sent and not answered. All of them went
-    /// to `active_group`.
-    in_flight: usize,
-    active_group: GroupId,
     /// The jobs that the client has reserved, according to the replies so far. Some of the
     /// reservations may have expired.
     reserved_jobs: BTreeSet<JobId>,
-    /// The groups that failed to answer a poll, each with the time when it was marked or last
-    /// polled. A reserve does not wait for them if another group has a job.
-    unresponsive: BTreeMap<GroupId, Instant>,
-    /// When to reopen the session in each unreachable group that owns a tube that the client uses
-    /// or watches.
+    /// Since when the router has lacked a working session in a group: its session has ended, or
+    /// owes a response to a poll or to a reserve that is due. A response removes the entry.
+    unavailable_since: BTreeMap<GroupId, Instant>,
+    /// The number of the poll whose result each group owes. Long polls are not listed.
+    pending_polls: BTreeMap<GroupId, u64>,
+    /// When to contact a group again that has no session, for a poll or to restore tube references.
     reopen_at: BTreeMap<GroupId, Instant>,
     /// The groups that this node has been unable to reach for the group timeout. A command for one
     /// of them is refused at once, because waiting would only occupy the client.
@@ -132,7 +130,7 @@ pub(crate) struct Router {
     /// Set while the node drains: the time of the latest request or reply. Reserves are then not
     /// executed.
     quiet_since: Option<Instant>,
-    /// While the node drains: the number and time of the latest poll for the client's reservations.
+    /// The latest check of the client's reservations: the number before its polls, and its time.
     reservations_poll: Option<(u64, Instant)>,
     /// The latest version of the routing table that is known to precede any attempt to resume this
     /// session.
@@ -148,15 +146,12 @@ struct Slot {
     /// Set for a write of a resumable session.
     tag: Option<Box<WriteTag>>,
     state: RouteState,
-    /// When the request was first started, or stopped waiting for an earlier reserve. Its own
-    /// retries do not reset this.
+    /// When the request was first started. Retries do not reset this.
     started_at: Option<Instant>,
     /// When the request was last sent to a group.
     sent_at: Option<Instant>,
-    /// Whether the router has interrupted this reserve, because the routing table or the client's
-    /// rights changed, an earlier request is retried, or a slow node is closing its sessions. A
-    /// `TIMED_OUT` reply then means that the reserve must be routed again. This is also set if the
-    /// reserve has given its job to an earlier one, and is cleared when it is sent again.
+    /// Whether the routing table, the client's rights or the state of this node have changed since
+    /// the request was started. If it finds no job or tube, it is routed again.
     rerouted: bool,
 }
 
@@ -176,14 +171,12 @@ enum RouteState {
 /// The purpose of a reply that is expected from a group session. The numbers identify slots.
 #[derive(Clone, Copy, Debug)]
 enum ExpectedReply {
-    /// The reply to the slot's request.
+    /// The reply to the slot's request, or to its attempt to reserve a job in this group.
     Reply(u64),
     /// The acknowledgement of the tube reference that a `use` or `watch` adds.
     AddReference(u64),
     /// The acknowledgement that a tube reference was dropped.
     DropReference(u64),
-    /// The result of a multi-group reserve's attempt to reserve a job in this group.
-    Reserve,
     /// One group's part of a combined reply.
     Part(u64),
     /// The home group's confirmation that the session was not resumed before this version of the
@@ -218,6 +211,10 @@ impl Slot {
         let started_at = self.started_at.filter(|_| changes_reference);
         started_at.map(|started_at| started_at + REFERENCE_TIMEOUT)
     }
+
+    fn is_reference_late(&self, now: Instant) -> bool {
+        self.reference_deadline().is_some_and(|at| at <= now)
+    }
 }
 
 impl Router {
@@ -234,10 +231,9 @@ impl Router {
             bytes: 0,
             first_number: 0,
             sessions: BTreeMap::new(),
-            in_flight: 0,
-            active_group: home,
             reserved_jobs: BTreeSet::new(),
-            unresponsive: BTreeMap::new(),
+            unavailable_since: BTreeMap::new(),
+            pending_polls: BTreeMap::new(),
             reopen_at: BTreeMap::new(),
             down_groups: BTreeSet::new(),
             draining: false,
@@ -352,8 +348,9 @@ impl Router {
     /// Makes all progress that is possible now. Returns when to call it again if no event arrives.
     pub(crate) fn drive(&mut self, now: Instant) -> Option<Instant> {
         self.reopen_due_sessions(now);
-        self.on_timer(now);
-        self.expire_reference_wait(now);
+        if self.quit_deadline.is_some_and(|deadline| deadline <= now) {
+            self.close(CloseReason::Quit);
+        }
         let mut index = 0_usize;
         loop {
             index = index.saturating_sub(self.flush(now));
@@ -366,8 +363,6 @@ impl Router {
                 break;
             }
         }
-        self.flush(now);
-        self.poll_confirmation(now);
         if self.input_ended && self.slots.is_empty() {
             self.close(CloseReason::HalfClosed);
         }
@@ -388,7 +383,11 @@ impl Router {
     /// Emits the completed replies at the front of the pipeline, and returns their number.
     fn flush(&mut self, now: Instant) -> usize {
         let mut flushed = 0;
-        while self.refused_reserve().is_none() && self.emit_first(now) {
+        loop {
+            self.advance_first(now);
+            if self.refused_reserve().is_some() || !self.emit_first(now) {
+                break;
+            }
             flushed += 1;
         }
         self.slots.release_spare();
@@ -397,18 +396,54 @@ impl Router {
         flushed
     }
 
+    fn first_state(&mut self) -> Option<&mut RouteState> {
+        self.slots.front_mut().map(|slot| &mut slot.state)
+    }
+
+    /// Takes the next step of the first request, which events or the time may have made possible.
+    fn advance_first(&mut self, now: Instant) {
+        let Some(state) = self.first_state() else {
+            return;
+        };
+        let state = std::mem::replace(state, RouteState::Queued(None));
+        let slot = &self.slots[0];
+        self.slots[0].state = match (state, slot.request.as_beanstalk()) {
+            (RouteState::Gathering(mut replies), _) => {
+                self.request_parts(&mut replies);
+                let combined = replies.combine(self.home, now);
+                combined.map_or(RouteState::Gathering(replies), RouteState::Done)
+            }
+            (RouteState::Reserving(mut reserve), _) => {
+                let next = self.advance_reserve(&mut reserve, now);
+                next.unwrap_or(RouteState::Reserving(reserve))
+            }
+            (RouteState::Confirming(job), _) => self.advance_confirmation(job, now),
+            (RouteState::Sent(group), Some(Request::ReserveWithTimeout(_))) if slot.is_due(now) => {
+                self.on_overdue_reserve(group, now)
+            }
+            // `use`, `watch` and `ignore` change only the state of the connection, so they need not
+            // fail. The group receives the references when it recovers.
+            (RouteState::Sent(group), Some(Request::Use(tube) | Request::Watch(tube)))
+                if group != self.home && slot.is_reference_late(now) =>
+            {
+                self.on_reference_added(0, self.first_number, SessionReply::Using(tube.clone()))
+            }
+            (RouteState::DroppingReference(reply), _) if slot.is_reference_late(now) => {
+                RouteState::Done(reply)
+            }
+            (state, _) => state,
+        };
+    }
+
     /// Emits the reply to the first request if it is complete, and returns whether it did.
     fn emit_first(&mut self, now: Instant) -> bool {
-        let first = self.slots.front();
-        if !first.is_some_and(|slot| matches!(slot.state, RouteState::Done(_))) {
-            return false;
-        }
-        self.restart_later_timeouts(0, now);
         let Some(Slot {
             state: RouteState::Done(reply),
             request,
             ..
-        }) = self.slots.pop_front()
+        }) = self
+            .slots
+            .pop_front_if(|slot| matches!(slot.state, RouteState::Done(_)))
         else {
             return false;
         };
@@ -420,19 +455,39 @@ impl Router {
     }
 
     fn next_wakeup(&self, now: Instant) -> Option<Instant> {
-        let mut later = self.slots.iter().skip(1);
-        let next_queued = later.find(|slot| matches!(slot.state, RouteState::Queued(_)));
-        let slots = self.slots.iter().take(1).chain(next_queued);
-        let slots = slots.filter_map(|slot| match &slot.state {
-            RouteState::Queued(not_before) => *not_before,
-            RouteState::Gathering(gathering) => Some(gathering.deadline()),
-            RouteState::Reserving(reserve) => reserve.next_wakeup(now, self.group_timeout),
-            RouteState::Confirming(confirming) => confirming.retry_at(),
-            RouteState::Sent(_) | RouteState::DroppingReference(_) => slot.reference_deadline(),
-            RouteState::Done(_) => None,
+        let first = self.slots.front();
+        let timers = match first.map(|slot| (slot, &slot.state)) {
+            Some((_, RouteState::Gathering(replies))) => [Some(replies.deadline), None],
+            Some((_, RouteState::Reserving(reserve))) => match reserve.phase {
+                ReservePhase::Waiting(until) => [Some(until), reserve.pause.map(|(_, end)| end)],
+                ReservePhase::Polling | ReservePhase::Reserving(_) => {
+                    let fails_at = reserve.expired_at.map(|at| at + self.group_timeout);
+                    [fails_at, reserve.pause.map(|(_, end)| end)]
+                }
+            },
+            Some((_, RouteState::Confirming(job))) => [Some(job.next_poll), None],
+            Some((slot, RouteState::Sent(group))) => [self.give_up_at(slot, *group), None],
+            _ => [None, None],
+        };
+        let deadlines = first
+            .into_iter()
+            .flat_map(|slot| [slot.due_at(), slot.reference_deadline()]);
+        let retry_at = self.slots.iter().find_map(|slot| match slot.state {
+            RouteState::Queued(not_before) => Some(not_before),
+            _ => None,
         });
+        let silences = self.unavailable_since.values().map(|at| *at + POLL_TIMEOUT);
+        let times = timers
+            .into_iter()
+            .chain(deadlines)
+            .chain(retry_at)
+            .flatten();
         let others = self.reopen_at.values().copied().chain(self.quit_deadline);
         // Anything that was already due is waiting for an event, not for a timer.
-        slots.chain(others).filter(|at| *at > now).min()
+        times
+            .chain(silences)
+            .chain(others)
+            .filter(|at| *at > now)
+            .min()
     }
 }

@@ -1,7 +1,7 @@
 //! The state of a request that waits for several groups, or for the confirmation of a reservation.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
@@ -10,86 +10,89 @@ use trellis_types::GroupId;
 use super::JobAvailability;
 use crate::SessionReply;
 
-/// A group that has not responded within this time no longer delays the others.
-pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The range of the pause after repeated misses. It doubles with each of them.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// A miss counts as repeated if it comes this soon after the previous pause.
+const REPEATED_MISS_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) struct MultiGroupReserve {
-    /// The number of the latest round of polls. Results of earlier rounds are ignored.
-    pub(super) poll_number: u64,
-    /// The deadline of the reserve, if it has one.
-    pub(super) deadline: Option<Instant>,
-    /// The result of each polled group, or `None` while it is outstanding.
-    pub(super) results: BTreeMap<GroupId, Option<JobAvailability>>,
-    /// The groups that are not responding, and since when. The reserve proceeds without waiting for
-    /// them.
-    pub(super) unresponsive_since: BTreeMap<GroupId, Instant>,
-    /// The groups that the current round has not polled, because they were down when it started.
-    pub(super) skipped: BTreeSet<GroupId>,
-    /// When the current round of polls started.
-    pub(super) polled_at: Instant,
-    /// When to poll again if no notification arrives.
-    pub(super) next_poll: Instant,
     pub(super) phase: ReservePhase,
+    /// The result of each group that is involved, or `None` while it is missing.
+    pub(super) results: BTreeMap<GroupId, Option<JobAvailability>>,
+    /// The results of this poll and of earlier ones are too old.
+    pub(super) outdated_poll: u64,
+    /// When the router saw that the reserve may no longer wait for a job.
+    pub(super) expired_at: Option<Instant>,
+    /// The length and the end of the latest pause, during which no group is polled.
+    pub(super) pause: Option<(Duration, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReservePhase {
     Polling,
-    /// A reserve has been sent to one group, and its reply is pending.
-    Reserving,
-    /// No group had a job, and each has a long poll.
-    Waiting,
+    /// A reserve has been sent to this group, and its reply is pending.
+    Reserving(GroupId),
+    /// No group had a job, and each that responded has a long poll. All are polled again at this
+    /// time, in case a notification is lost.
+    Waiting(Instant),
 }
 
 impl MultiGroupReserve {
     pub(super) fn is_waiting(&self) -> bool {
-        self.phase == ReservePhase::Waiting
+        matches!(self.phase, ReservePhase::Waiting(_))
     }
 
-    pub(super) fn next_wakeup(&self, now: Instant, group_timeout: Duration) -> Option<Instant> {
-        match self.phase {
-            ReservePhase::Reserving => None,
-            ReservePhase::Waiting => Some(
-                self.deadline
-                    .map_or(self.next_poll, |deadline| deadline.min(self.next_poll)),
-            ),
-            ReservePhase::Polling if now < self.polled_at + POLL_TIMEOUT => {
-                Some(self.polled_at + POLL_TIMEOUT)
-            }
-            ReservePhase::Polling => self.give_up_at(group_timeout),
-        }
+    pub(super) fn is_reserving(&self) -> bool {
+        matches!(self.phase, ReservePhase::Reserving(_))
     }
 
-    pub(super) fn missing(&self) -> impl Iterator<Item = GroupId> + '_ {
+    pub(super) fn is_paused(&self, now: Instant) -> bool {
+        self.pause.is_some_and(|(_, end)| now < end)
+    }
+
+    pub(super) fn missing(&self) -> impl Iterator<Item = GroupId> {
         let results = self.results.iter();
         results.filter_map(|(group, result)| result.is_none().then_some(*group))
     }
 
-    /// Returns when every group that has not responded will have exceeded the group timeout.
-    pub(super) fn give_up_at(&self, group_timeout: Duration) -> Option<Instant> {
-        let since = |group| {
-            self.unresponsive_since
-                .get(&group)
-                .copied()
-                .unwrap_or(self.polled_at)
+    pub(super) fn responses(&self) -> impl Iterator<Item = (GroupId, JobAvailability)> {
+        let results = self.results.iter();
+        results.filter_map(|(group, result)| Some((*group, (*result)?)))
+    }
+
+    /// Replaces the result of `group`, if that is involved.
+    pub(super) fn set_result(&mut self, group: GroupId, result: Option<JobAvailability>) {
+        self.results.entry(group).and_modify(|old| *old = result);
+    }
+
+    /// Discards all results, so that every group is polled again.
+    pub(super) fn start_round(&mut self) {
+        self.results.values_mut().for_each(|result| *result = None);
+        if self.is_waiting() {
+            self.phase = ReservePhase::Polling;
+        }
+    }
+
+    /// Records a poll, notification or attempt that has led nowhere. One miss is a lost race with
+    /// another worker. A series means that the group keeps offering what it does not give.
+    pub(super) fn record_miss(&mut self, now: Instant) {
+        let length = match self.pause {
+            Some((length, end)) if now < end + REPEATED_MISS_WITHIN => {
+                (length * 2).clamp(PAUSE_MIN, PAUSE_MAX)
+            }
+            _ => Duration::ZERO,
         };
-        self.missing()
-            .map(|group| since(group) + group_timeout)
-            .max()
+        self.pause = Some((length, now + length));
     }
 }
 
-/// A reserved job that has not been delivered to the client yet.
+/// A job from another group that has not been delivered to the client yet.
 pub(super) struct Confirmation {
     pub(super) group: GroupId,
     pub(super) reply: SessionReply,
     /// The number of the pending poll, or `None` between polls.
     pub(super) poll_number: Option<u64>,
-    pub(super) retry_at: Option<Instant>,
-}
-
-impl Confirmation {
-    pub(super) fn retry_at(&self) -> Option<Instant> {
-        self.retry_at
-    }
+    pub(super) next_poll: Instant,
 }

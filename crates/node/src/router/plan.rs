@@ -5,10 +5,7 @@ use std::time::{Duration, Instant};
 use trellis_types::{ResumeRefusal, Seconds, TubeName, limits};
 use trellis_wire::beanstalk::Request;
 
-use super::{
-    ExpectedReply, Plan, REFERENCE_TIMEOUT, RouteState, Router, RouterAction, Slot,
-    gather::PartialReplies,
-};
+use super::{ExpectedReply, Plan, RouteState, Router, RouterAction, Slot};
 use crate::{RoutedRequest, SessionReply, SessionRequest, TubeRefChange, TubeStats};
 
 /// How long `quit` waits for the groups to release the client's jobs.
@@ -24,31 +21,17 @@ impl Router {
         {
             return false;
         }
-        if slot.sent_at.is_some() {
-            if self.interrupt_later_requests(index) {
-                return false;
-            }
-            if self.take_job_of_later_reserve(index) {
-                return true;
-            }
-        }
-        let waited = self.slots[index]
-            .started_at
-            .map_or(Duration::ZERO, |started_at| now - started_at);
         let plan = self.plan(index, now);
-        let may_start = match &plan {
-            Plan::Send(group, _) => {
-                !self.is_blocked(index)
-                    && (self.in_flight == 0 || self.active_group == *group)
-                    && self.check_fence(index, *group)
-            }
-            Plan::Reply(_) => !self.is_blocked(index),
-            _ => index == 0,
-        };
-        if !may_start {
+        if !self.may_start(index, &plan) {
+            return false;
+        }
+        if let Plan::Send(group, _) = plan
+            && !self.check_fence(index, group)
+        {
             return false;
         }
         let slot = &mut self.slots[index];
+        slot.rerouted = false;
         if slot.started_at.is_none() {
             slot.started_at = Some(now);
             self.actions
@@ -62,40 +45,34 @@ impl Router {
                 RouteState::Done(SessionReply::NotResumed(ResumeRefusal::OtherGroup))
             }
             Plan::Send(group, request) => {
-                let original = &self.slots[index].request;
-                let is_futile = self.down_groups.contains(&group) && !self.names_held_job(original);
-                // A rerouted reserve has waited for jobs or for an earlier request, not for a group
-                // to accept it, so it is sent once more however late it is.
-                let is_late = waited >= self.group_timeout && !self.slots[index].rerouted;
-                let has_timed_out = is_futile || is_late;
-                if has_timed_out && !may_keep_waiting(original, waited) {
-                    RouteState::Done(timeout_reply(&request))
+                let slot = &self.slots[index];
+                let is_futile = self.down_groups.contains(&group)
+                    && slot.is_due(now)
+                    && !self.names_held_job(&slot.request);
+                if is_futile || self.has_timed_out(slot, group, now) {
+                    RouteState::Done(slot.timeout_reply())
                 } else {
                     let request = self.numbered(index, group, request);
                     self.send(group, request, ExpectedReply::Reply(number));
                     self.slots[index].sent_at = Some(now);
-                    self.slots[index].rerouted = false;
-                    (self.in_flight, self.active_group) = (self.in_flight + 1, group);
                     RouteState::Sent(group)
                 }
             }
             Plan::AddReference(tube_ref) => {
                 let group = self.table.owner(&tube_ref.tube);
-                let is_late = waited >= REFERENCE_TIMEOUT || self.down_groups.contains(&group);
+                let is_late =
+                    self.slots[index].is_reference_late(now) || self.down_groups.contains(&group);
                 let is_needless = tube_ref.tube.is_default() && !self.sessions.contains_key(&group);
                 if group != self.home && (is_late || is_needless) {
                     let reply = SessionReply::Using(tube_ref.tube.clone());
                     self.add_reference_later(group, tube_ref, now);
                     self.on_reference_added(index, number, reply)
-                } else if waited >= self.group_timeout {
-                    RouteState::Done(SessionReply::InternalError)
                 } else {
                     self.send(
                         group,
                         SessionRequest::TubeRef(Box::new(tube_ref)),
                         ExpectedReply::AddReference(number),
                     );
-                    (self.in_flight, self.active_group) = (self.in_flight + 1, group);
                     RouteState::Sent(group)
                 }
             }
@@ -108,25 +85,8 @@ impl Router {
                     None => RouteState::Done(reply),
                 }
             }
-            Plan::Gather => {
-                let groups: Vec<_> = self.live_groups().collect();
-                let request = self.slots[index].request.clone();
-                let mut parts =
-                    PartialReplies::new(&request, groups.clone(), now, self.group_timeout);
-                for group in groups {
-                    if self.down_groups.contains(&group) {
-                        parts.mark_missing(group);
-                    } else {
-                        let request = self.with_tubes(&request, Vec::new());
-                        self.send(group, request, ExpectedReply::Part(number));
-                    }
-                }
-                RouteState::Gathering(parts)
-            }
-            Plan::MultiGroupReserve => {
-                self.start_reserve(index, now);
-                return true;
-            }
+            Plan::Gather => RouteState::Gathering(self.start_gather(now)),
+            Plan::MultiGroupReserve => self.start_reserve(),
             Plan::Quit => {
                 self.quit_deadline = Some(now + QUIT_TIMEOUT);
                 let sessions: Vec<_> = self.sessions.keys().copied().collect();
@@ -158,22 +118,6 @@ impl Router {
             ) => self.reserved_jobs.contains(job),
             _ => false,
         }
-    }
-
-    /// Whether the request at `index` must wait for the first one, whose result could affect it.
-    pub(super) fn is_blocked(&self, index: usize) -> bool {
-        let first = self.slots.front().filter(|_| index > 0);
-        first.is_some_and(|slot| match &slot.state {
-            RouteState::Gathering(_)
-            | RouteState::Reserving(_)
-            | RouteState::Confirming(_)
-            | RouteState::DroppingReference(_) => true,
-            RouteState::Sent(_) => matches!(
-                &slot.request,
-                SessionRequest::Beanstalk(Request::Use(_) | Request::Watch(_))
-            ),
-            RouteState::Queued(_) | RouteState::Done(_) => false,
-        })
     }
 
     pub(super) fn plan(&self, index: usize, now: Instant) -> Plan {
@@ -313,22 +257,6 @@ fn with_remaining_timeout(slot: &Slot, now: Instant) -> SessionRequest {
             SessionRequest::Beanstalk(Request::ReserveWithTimeout(remaining))
         }
         (request, _) => request.clone(),
-    }
-}
-
-/// Whether a request may outlast the group timeout, because it is a reserve whose own timeout has
-/// not passed.
-fn may_keep_waiting(request: &SessionRequest, waited: Duration) -> bool {
-    let properties = request.properties();
-    let has_time_left = |Seconds(timeout)| waited < Duration::from_secs(timeout.into());
-    properties.is_reserve && properties.timeout.is_none_or(has_time_left)
-}
-
-/// Returns the reply to a command that no group accepted in time (design 9).
-fn timeout_reply(request: &SessionRequest) -> SessionReply {
-    match request.as_beanstalk() {
-        Some(Request::Put { .. }) => SessionReply::Draining,
-        _ => SessionReply::InternalError,
     }
 }
 

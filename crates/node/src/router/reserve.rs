@@ -5,7 +5,7 @@
 //!
 //! 1. *Polling*: it asks each group for its best ready job, without reserving it.
 //! 2. *Reserving*: it sends `reserve-with-timeout 0` to the group whose job is most urgent, or
-//!    oldest among equals. If another client was faster, it polls again.
+//!    oldest among equals. If that yields no job, the group counts as empty, whatever it reported.
 //! 3. *Waiting*: if no group has a job, it leaves a long poll in each, which returns when a job may
 //!    be ready.
 //!
@@ -16,7 +16,6 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -24,315 +23,244 @@ use trellis_types::{GroupId, Seconds};
 use trellis_wire::beanstalk::Request;
 
 use super::{
-    ExpectedReply, GroupRequest, JobAvailability, RETRY_DELAY, RouteState, Router,
-    pending::{MultiGroupReserve, POLL_TIMEOUT, ReservePhase},
+    ExpectedReply, GroupRequest, JobAvailability, POLL_TIMEOUT, RouteState, Router, RouterAction,
+    pending::{MultiGroupReserve, ReservePhase},
 };
-use crate::{SessionReply, SessionRequest};
+use crate::{SessionReply, SessionRequest, drain_policy::refused_reserve_reply};
 
 /// How often a waiting reserve polls all groups again, in case a notification was lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Router {
-    /// Starts the request at `index`, which must be the first, as a reserve across several groups.
-    pub(super) fn start_reserve(&mut self, index: usize, now: Instant) {
-        let slot = &mut self.slots[index];
-        let started_at = *slot.started_at.get_or_insert(now);
-        let deadline = match &slot.request {
-            SessionRequest::Beanstalk(Request::ReserveWithTimeout(timeout)) => {
-                Some(started_at + Duration::from_secs(timeout.0.into()))
-            }
-            _ => None,
-        };
-        slot.state = RouteState::Reserving(MultiGroupReserve {
-            poll_number: 0,
-            deadline,
-            results: BTreeMap::new(),
-            unresponsive_since: self
-                .unresponsive
-                .keys()
-                .map(|group| (*group, now))
-                .collect(),
-            skipped: BTreeSet::new(),
-            polled_at: now,
-            next_poll: now,
+    /// Returns the first state of a reserve across several groups.
+    pub(super) fn start_reserve(&self) -> RouteState {
+        let groups = self.reserve_groups().into_iter();
+        RouteState::Reserving(MultiGroupReserve {
             phase: ReservePhase::Polling,
-        });
-        self.poll_all(now);
+            results: groups.map(|group| (group, None)).collect(),
+            outdated_poll: self.last_poll_number,
+            expired_at: None,
+            pause: None,
+        })
     }
 
-    /// Polls all groups concurrently, except those that are down. Unresponsive groups are polled at
-    /// most once per [`POLL_TIMEOUT`].
-    fn poll_all(&mut self, now: Instant) {
-        self.last_poll_number += 1;
-        let number = self.last_poll_number;
-        let groups = self.reserve_groups();
-        let down = &groups & &self.down_groups;
-        let Some(reserve) = self.reserve_mut() else {
-            return;
-        };
-        reserve.poll_number = number;
-        reserve.polled_at = now;
-        reserve.phase = ReservePhase::Polling;
-        reserve.results = groups.iter().map(|group| (*group, None)).collect();
-        for group in &down {
-            reserve.unresponsive_since.entry(*group).or_insert(now);
+    /// Takes the next step of the first request, a reserve across several groups. Returns its next
+    /// state, unless it goes on.
+    pub(super) fn advance_reserve(
+        &mut self,
+        reserve: &mut MultiGroupReserve,
+        now: Instant,
+    ) -> Option<RouteState> {
+        if reserve.expired_at.is_none() && (self.has_hung_up || self.slots[0].is_due(now)) {
+            // `TIMED_OUT` needs the results of polls that were sent after the deadline.
+            reserve.expired_at = Some(now);
+            reserve.outdated_poll = self.last_poll_number;
+            reserve.start_round();
         }
-        reserve.skipped.clone_from(&down);
-        // No result would arrive to advance the reserve.
-        if down == groups {
-            self.advance_reserve(now);
-        }
-        for group in &groups - &down {
-            match self.unresponsive.get_mut(&group) {
-                Some(sent_at) if now - *sent_at < POLL_TIMEOUT => continue,
-                Some(sent_at) => *sent_at = now,
-                None => {}
+        let is_overdue = reserve
+            .expired_at
+            .is_some_and(|at| at + self.group_timeout <= now);
+        match reserve.phase {
+            ReservePhase::Reserving(group) if group == self.home || !is_overdue => return None,
+            _ if is_overdue => return Some(RouteState::Done(SessionReply::InternalError)),
+            _ if self.slots[0].rerouted => {
+                self.actions.extend(cancel_long_polls(reserve));
+                return Some(RouteState::Queued(None));
             }
-            self.poll_group(group, number, false);
+            ReservePhase::Waiting(until) if until <= now => reserve.start_round(),
+            _ => {}
         }
-    }
-
-    fn poll_group(&mut self, group: GroupId, number: u64, long_poll: bool) {
-        let tubes = self.watched_in(group);
-        self.send_control(
-            group,
-            GroupRequest::Poll {
-                number,
-                tubes,
-                long_poll,
-            },
-        );
-    }
-
-    fn reserve_mut(&mut self) -> Option<&mut MultiGroupReserve> {
-        match &mut self.slots.front_mut()?.state {
-            RouteState::Reserving(reserve) => Some(reserve),
-            _ => None,
+        let expects_result = self.poll_missing_groups(reserve, now);
+        if expects_result && !reserve.is_waiting() {
+            return None;
         }
+        let ready = reserve
+            .responses()
+            .filter_map(|(group, result)| Some((result.ready?, group)));
+        let best = ready.min_by_key(|((priority, age), _)| (*priority, Reverse(*age)));
+        if let Some((_, group)) = best {
+            self.reserve_from(group, reserve, now);
+            return None;
+        }
+        if reserve.is_waiting() {
+            return None;
+        }
+        if let Some(reply) = self.reply_without_job(reserve, now) {
+            return Some(RouteState::Done(reply));
+        }
+        if reserve.expired_at.is_some() || reserve.is_paused(now) {
+            return None;
+        }
+        if self.reserve_groups().len() < 2 {
+            // Only one group is still involved, for example because the reservations in the others
+            // have ended. The reserve can block in that group's wait queue.
+            return Some(RouteState::Queued(None));
+        }
+        self.wait(reserve, now);
+        None
     }
 
-    /// Ends the reserve without a job, unless a group is already executing it.
-    pub(super) fn cancel_reserve(&mut self) {
-        if self
-            .reserve_mut()
-            .is_some_and(|reserve| reserve.phase != ReservePhase::Reserving)
+    /// Polls the groups whose result is missing, and returns whether one is worth waiting for.
+    ///
+    /// A group is not polled while it owes a result. The new poll would cancel the earlier one, so
+    /// a slow group would never respond.
+    fn poll_missing_groups(&mut self, reserve: &MultiGroupReserve, now: Instant) -> bool {
+        let mut expects_result = false;
+        for group in reserve.missing() {
+            if !self.may_contact(group) {
+                continue;
+            }
+            if !self.pending_polls.contains_key(&group) {
+                if reserve.is_paused(now) {
+                    continue;
+                }
+                self.poll(group, self.watched_in(group), false);
+            }
+            let since = self.unavailable_since.entry(group).or_insert(now);
+            expects_result |= now < *since + POLL_TIMEOUT;
+        }
+        expects_result
+    }
+
+    /// Returns the reply that ends the reserve although no group has a job, if it is due.
+    fn reply_without_job(&self, reserve: &MultiGroupReserve, now: Instant) -> Option<SessionReply> {
+        if reserve.responses().any(|(_, result)| result.deadline_soon) {
+            return Some(SessionReply::DeadlineSoon);
+        }
+        if reserve.expired_at.is_none() {
+            // A draining node waits for the client to finish a job, so the client must get on.
+            let is_refused = reserve
+                .responses()
+                .any(|(_, result)| result.refuses_reserves);
+            let (reply, delay) = refused_reserve_reply(&self.slots[0].request)?;
+            let is_reply_due = self.slots[0].started_at? + delay <= now;
+            return (is_refused && is_reply_due).then_some(reply);
+        }
+        // In a newer table, a tube may have moved from an empty group to one that was not polled.
+        if reserve
+            .responses()
+            .any(|(_, result)| result.version > self.table.version)
         {
-            self.finish_reserve(SessionReply::TimedOut);
+            None
+        } else if reserve.missing().next().is_none() {
+            Some(SessionReply::TimedOut)
+        } else {
+            let are_all_down = reserve
+                .missing()
+                .all(|group| self.down_groups.contains(&group));
+            are_all_down.then_some(SessionReply::InternalError)
         }
     }
 
-    /// Polls again after the routing table has changed.
-    pub(super) fn restart_poll(&mut self, now: Instant) {
-        if self
-            .reserve_mut()
-            .is_some_and(|reserve| reserve.phase != ReservePhase::Reserving)
-        {
-            self.poll_all(now);
+    /// Sends a long poll to every group that has responded, because no job is ready.
+    fn wait(&mut self, reserve: &mut MultiGroupReserve, now: Instant) {
+        // No event tells the router that a group is no longer down.
+        let interval = match reserve.missing().next() {
+            Some(_) => POLL_TIMEOUT,
+            None => POLL_INTERVAL,
+        };
+        reserve.phase = ReservePhase::Waiting(now + interval);
+        for (group, _) in reserve.responses() {
+            self.poll(group, self.watched_in(group), true);
         }
     }
 
-    /// Handles the loss of a group session that was being polled.
-    pub(super) fn on_polled_session_lost(&mut self, group: GroupId, now: Instant) {
-        if let Some(reserve) = self.reserve_mut()
-            && let Some(result) = reserve.results.get_mut(&group)
-        {
-            // The group can no longer be assumed to be empty. The next poll will show its state.
-            *result = None;
-            reserve.unresponsive_since.entry(group).or_insert(now);
-            reserve.next_poll = reserve.next_poll.min(now + POLL_TIMEOUT);
-            self.advance_reserve(now);
+    /// Tries to reserve a job in `group`, without blocking.
+    fn reserve_from(&mut self, group: GroupId, reserve: &mut MultiGroupReserve, now: Instant) {
+        if reserve.is_waiting() {
+            self.actions.extend(cancel_long_polls(reserve));
+            reserve.start_round();
         }
+        reserve.phase = ReservePhase::Reserving(group);
+        let request = SessionRequest::Beanstalk(Request::ReserveWithTimeout(Seconds(0)));
+        let request = self.with_tubes(&request, self.watched_in(group));
+        let expected = ExpectedReply::Reply(self.first_number);
+        self.send(group, self.numbered(0, group, request), expected);
+        self.unavailable_since.entry(group).or_insert(now);
+        self.slots[0].sent_at = Some(now);
     }
 
-    /// Handles a group's response to a poll.
+    /// Handles the result of a poll, if the first request is a reserve that has sent it.
+    /// `is_notification` is set for a long poll, whose result no quorum has confirmed.
     pub(super) fn on_poll_result(
         &mut self,
         group: GroupId,
         number: u64,
+        is_notification: bool,
         availability: Option<JobAvailability>,
         now: Instant,
     ) {
-        let has_recovered = availability.is_some() && self.unresponsive.remove(&group).is_some();
-        let Some(reserve) = self.reserve_mut() else {
+        let Some(RouteState::Reserving(reserve)) = self.first_state() else {
             return;
         };
-        if reserve.poll_number != number {
-            if has_recovered && reserve.phase == ReservePhase::Polling {
-                self.poll_all(now);
-            }
+        if number <= reserve.outdated_poll || (is_notification && !reserve.is_waiting()) {
             return;
         }
-        let Some(availability) = availability else {
-            reserve.unresponsive_since.entry(group).or_insert(now);
-            self.unresponsive.entry(group).or_insert(now);
-            self.advance_reserve(now);
-            return;
-        };
-        let phase = reserve.phase;
-        reserve.results.insert(group, Some(availability));
-        reserve.unresponsive_since.remove(&group);
-        if !availability.has_reservations {
+        reserve.set_result(group, availability);
+        let has_job = availability.is_some_and(|result| result.ready.is_some());
+        if availability.is_none() || (reserve.is_waiting() && !has_job) {
+            reserve.record_miss(now);
+        }
+        // A ready job in another group takes precedence over `DEADLINE_SOON`.
+        if reserve.is_waiting() && !has_job {
+            reserve.start_round();
+        }
+        if availability.is_some_and(|result| !result.has_reservations) {
             self.clear_reservations(group);
         }
-        match phase {
-            ReservePhase::Polling => self.advance_reserve(now),
-            ReservePhase::Waiting if availability.ready.is_some() => self.reserve_from(group, now),
-            // A ready job in another group takes precedence over `DEADLINE_SOON`.
-            ReservePhase::Waiting => self.poll_all(now),
-            ReservePhase::Reserving => {}
-        }
     }
 
-    /// Decides the next step of the reserve, if enough groups have responded.
-    pub(super) fn advance_reserve(&mut self, now: Instant) {
-        let (group_timeout, has_hung_up, version) =
-            (self.group_timeout, self.has_hung_up, self.table.version);
-        let Some(reserve) = self.reserve_mut() else {
+    /// Handles the reply to an attempt to reserve a job in `group`, whose table has this version.
+    pub(super) fn on_reserve_result(
+        &mut self,
+        group: GroupId,
+        reply: SessionReply,
+        version: u64,
+        now: Instant,
+    ) {
+        let Some(RouteState::Reserving(reserve)) = self.first_state() else {
             return;
         };
-        let is_expired = has_hung_up || reserve.deadline.is_some_and(|deadline| deadline <= now);
-        match reserve.phase {
-            ReservePhase::Reserving => return,
-            ReservePhase::Waiting => {
-                if is_expired || reserve.next_poll <= now {
-                    self.poll_all(now);
+        let result = match reply {
+            // After a rejection, for example for lack of a permission, a retry would fail too.
+            SessionReply::Reserved { .. } | SessionReply::Invalid(_) => {
+                return self.complete(0, group, reply, now);
+            }
+            SessionReply::TimedOut | SessionReply::DeadlineSoon => Some(JobAvailability {
+                deadline_soon: matches!(reply, SessionReply::DeadlineSoon),
+                version,
+                ..JobAvailability::default()
+            }),
+            _ => None,
+        };
+        reserve.phase = ReservePhase::Polling;
+        reserve.set_result(group, result);
+        reserve.record_miss(now);
+    }
+
+    /// Routes the reserve that may be waiting again, because its route or its rules have changed.
+    /// There is at most one, because no request starts behind it.
+    pub(super) fn reroute_reserve(&mut self) {
+        for slot in &mut self.slots {
+            match slot.state {
+                RouteState::Reserving(_) => slot.rerouted = true,
+                RouteState::Sent(group)
+                    if slot.request.properties().may_block() && !slot.rerouted =>
+                {
+                    slot.rerouted = true;
+                    self.actions
+                        .push(RouterAction::Control(group, GroupRequest::EndWait));
                 }
-                return;
+                _ => {}
             }
-            ReservePhase::Polling => {}
-        }
-        let missing: Vec<_> = reserve.missing().collect();
-        if reserve.polled_at + POLL_TIMEOUT <= now {
-            for group in &missing {
-                reserve
-                    .unresponsive_since
-                    .entry(*group)
-                    .or_insert(reserve.polled_at);
-            }
-            for group in &missing {
-                self.unresponsive.entry(*group).or_insert(now);
-            }
-        } else if missing
-            .iter()
-            .any(|group| !reserve.unresponsive_since.contains_key(group))
-        {
-            return;
-        }
-        let down = self.down_groups.clone();
-        let Some(reserve) = self.reserve_mut() else {
-            return;
-        };
-        let is_down = |group| down.contains(group) || reserve.skipped.contains(group);
-        let are_all_down = missing.iter().all(is_down);
-        let responses = || {
-            reserve
-                .results
-                .iter()
-                .filter_map(|(group, result)| Some((*group, (*result)?)))
-        };
-        let ready =
-            responses().filter_map(|(group, availability)| Some((availability.ready?, group)));
-        let best = ready.min_by_key(|((priority, age), _)| (*priority, Reverse(*age)));
-        if let Some((_, group)) = best {
-            self.reserve_from(group, now);
-        } else if responses().any(|(_, availability)| availability.deadline_soon) {
-            self.finish_reserve(SessionReply::DeadlineSoon);
-        } else if !is_expired {
-            self.wait(now);
-        } else if responses().any(|(_, availability)| availability.version > version) {
-            // A tube may have moved from a group that reported no job to one that was not polled.
-            if reserve
-                .deadline
-                .is_some_and(|deadline| deadline + group_timeout <= now)
-            {
-                self.finish_reserve(SessionReply::InternalError);
-            } else if let Some(slot) = self.slots.front_mut() {
-                slot.state = RouteState::Queued(Some(now + RETRY_DELAY));
-            }
-        } else if missing.is_empty() {
-            self.finish_reserve(SessionReply::TimedOut);
-        } else if are_all_down
-            || reserve
-                .give_up_at(group_timeout)
-                .is_some_and(|at| at <= now)
-        {
-            // An unreachable group may have a job, so `TIMED_OUT` could be wrong.
-            self.finish_reserve(SessionReply::InternalError);
         }
     }
+}
 
-    /// Sends a long poll to every group involved, because no job is ready.
-    fn wait(&mut self, now: Instant) {
-        self.last_poll_number += 1;
-        let number = self.last_poll_number;
-        let groups = self.reserve_groups();
-        let Some(reserve) = self.reserve_mut() else {
-            return;
-        };
-        if groups.len() < 2 {
-            // Only one group is still involved, for example because the reservations in the others
-            // have ended. The reserve can block in that group's wait queue.
-            if let Some(slot) = self.slots.front_mut() {
-                slot.state = RouteState::Queued(None);
-            }
-            return;
-        }
-        reserve.poll_number = number;
-        reserve.polled_at = now;
-        reserve.next_poll = now
-            + if reserve.unresponsive_since.is_empty() {
-                POLL_INTERVAL
-            } else {
-                POLL_TIMEOUT
-            };
-        reserve.phase = ReservePhase::Waiting;
-        for group in groups {
-            self.poll_group(group, number, true);
-        }
+fn cancel_long_polls(reserve: &MultiGroupReserve) -> Vec<RouterAction> {
+    if !reserve.is_waiting() {
+        return Vec::new();
     }
-
-    /// Cancels any long polls and tries to reserve a job in `group`, without blocking.
-    fn reserve_from(&mut self, group: GroupId, now: Instant) {
-        let Some(reserve) = self.reserve_mut() else {
-            return;
-        };
-        let waited =
-            std::mem::replace(&mut reserve.phase, ReservePhase::Reserving) == ReservePhase::Waiting;
-        if waited {
-            let groups: Vec<_> = reserve.results.keys().copied().collect();
-            for group in groups {
-                self.send_control(group, GroupRequest::CancelPoll);
-            }
-        }
-        let request = SessionRequest::Beanstalk(Request::ReserveWithTimeout(Seconds(0)));
-        let request = self.with_tubes(&request, self.watched_in(group));
-        self.send(
-            group,
-            self.numbered(0, group, request),
-            ExpectedReply::Reserve,
-        );
-        self.slots[0].sent_at = Some(now);
-    }
-
-    /// Handles the result of an attempt to reserve a job in one group.
-    pub(super) fn on_reserve_result(&mut self, group: GroupId, reply: SessionReply, now: Instant) {
-        if self.reserve_mut().is_none() {
-            return;
-        }
-        match reply {
-            SessionReply::Reserved { .. } => self.complete(0, group, reply, now),
-            // The group has rejected the reserve, for example for lack of a permission. A retry
-            // would fail too, so pass the error to the client.
-            SessionReply::Invalid(_) => self.finish_reserve(reply),
-            // Usually another client has reserved the job first.
-            _ => self.poll_all(now),
-        }
-    }
-
-    fn finish_reserve(&mut self, reply: SessionReply) {
-        self.track_reservations(0, &reply);
-        if let Some(slot) = self.slots.front_mut() {
-            slot.state = RouteState::Done(reply);
-        }
-    }
+    let cancel = |(group, _)| RouterAction::Control(group, GroupRequest::CancelPoll);
+    reserve.responses().map(cancel).collect()
 }

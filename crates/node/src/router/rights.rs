@@ -6,11 +6,11 @@ use std::sync::Arc;
 use trellis_types::{GroupId, TubeName};
 use trellis_wire::beanstalk::Request;
 
-use super::{GroupRequest, RouteState, Router, RouterAction, pending::ReservePhase};
+use super::{GroupRequest, Router, RouterAction};
 use crate::rights::{ClientRights, consumable};
 
 impl Router {
-    /// Applies new rights, and routes the waiting reserves again.
+    /// Applies new rights, and routes a waiting reserve again.
     pub(crate) fn set_rights(&mut self, rights: Arc<ClientRights>) {
         if let Some(old) = &self.rights {
             for tube in rights.newly_skipped(old, &self.watched) {
@@ -23,22 +23,7 @@ impl Router {
         for group in groups {
             self.send_rights(group);
         }
-        for slot in &mut self.slots {
-            match &slot.state {
-                RouteState::Sent(group) if slot.request.properties().is_reserve => {
-                    slot.rerouted = true;
-                    self.actions
-                        .push(RouterAction::Control(*group, GroupRequest::EndWait));
-                }
-                RouteState::Reserving(reserve) if reserve.phase != ReservePhase::Reserving => {
-                    let cancel =
-                        |group: &GroupId| RouterAction::Control(*group, GroupRequest::CancelPoll);
-                    self.actions.extend(reserve.results.keys().map(cancel));
-                    slot.state = RouteState::Queued(None);
-                }
-                _ => {}
-            }
-        }
+        self.reroute_reserve();
     }
 
     /// Sends the client's rights to its session in `group`. That session is unrestricted until it

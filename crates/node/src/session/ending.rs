@@ -86,6 +86,7 @@ impl SessionTable {
         let Some(mut session) = self.sessions.remove(&id) else {
             return;
         };
+        let reason = reason.map(|reason| session.close_reason(reason));
         match session.kind {
             SessionKind::Api => self.api_sessions -= 1,
             SessionKind::Remote => self.remote_sessions -= 1,

@@ -200,7 +200,7 @@ impl SessionTable {
         self.set_phase(Phase::Fenced);
         for (_, session) in self.sessions.drain() {
             session.reply_queue.set_full(false);
-            if session.reply_queue.push_close(reason) {
+            if session.reply_queue.push_close(session.close_reason(reason)) {
                 self.effects.reply_queues.push(session.reply_queue);
             }
         }

@@ -188,6 +188,7 @@ pub(super) fn encode_group_event(event: GroupEvent) -> pb::GroupEvent {
                 age_ms: values.ready.map_or(0, |(_, age)| age),
                 has_reservations: values.has_reservations,
                 deadline_soon: values.deadline_soon,
+                refuses_reserves: values.refuses_reserves,
                 routing_version: values.version,
             })
         }
@@ -222,6 +223,7 @@ pub(super) fn decode_group_event(event: pb::GroupEvent) -> Option<GroupEvent> {
                     .map(|priority| (Priority(priority), result.age_ms)),
                 has_reservations: result.has_reservations,
                 deadline_soon: result.deadline_soon,
+                refuses_reserves: result.refuses_reserves,
                 version: result.routing_version,
             };
             GroupEvent::PollResult(result.number, (!result.unconfirmed).then_some(availability))

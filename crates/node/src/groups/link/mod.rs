@@ -17,4 +17,4 @@ mod older_shard;
 pub(super) mod peer_api;
 pub(super) mod pool;
 mod server;
-pub(super) mod session;
+pub(crate) mod session;

@@ -5,6 +5,7 @@
 //! has a job without reserving it.
 
 use std::{
+    future::pending,
     net::IpAddr,
     sync::{Arc, Weak},
 };
@@ -135,43 +136,61 @@ async fn poll(
     tubes: Vec<TubeName>,
     long_poll: bool,
 ) -> Option<JobAvailability> {
-    if long_poll {
+    let timestamp = if long_poll {
+        let notifier = &data_plane.0.sharding.notifier;
+        tokio::select! {
+            biased;
+            () = notifier.wait(session, tubes.clone()) => {}
+            () = drain_awaits_job(data_plane, session) => {}
+        }
         // A local read is enough for a hint, because the reserve that follows goes through the log.
-        data_plane
-            .0
-            .sharding
-            .notifier
-            .wait(session, tubes.clone())
-            .await;
-        let now = data_plane.cluster_time().unwrap_or_default();
-        return data_plane.with_machine(|machine| availability(machine, session, &tubes, now));
-    }
-    if tubes.is_empty() {
+        data_plane.cluster_time().unwrap_or_default()
+    } else if tubes.is_empty() {
         // This poll only checks the session's reservations. A local read is enough, because this
         // node has applied every reservation that it has reported.
-        let now = data_plane.cluster_time().unwrap_or_default();
-        return data_plane.with_machine(|machine| availability(machine, session, &tubes, now));
-    }
-    let timestamp = data_plane.catch_up().await.ok()?;
-    data_plane.0.wait_for_closing_sessions().await;
-    data_plane.with_machine(|machine| availability(machine, session, &tubes, timestamp))
+        data_plane.cluster_time().unwrap_or_default()
+    } else {
+        let timestamp = data_plane.catch_up().await.ok()?;
+        data_plane.0.wait_for_closing_sessions().await;
+        timestamp
+    };
+    let is_draining = data_plane.0.drain.borrow().is_some();
+    data_plane
+        .with_machine(|machine| availability(machine, session, &tubes, timestamp, is_draining))
 }
 
-fn availability(
+/// Resolves if this node drains while the session has a reservation. The drain closes any other
+/// session, and its router continues on another node.
+async fn drain_awaits_job(data_plane: &DataPlane, session: SessionId) {
+    data_plane.drain_guard().draining().await;
+    if data_plane.with_machine(|machine| machine.has_reservations(session)) != Some(true) {
+        pending().await
+    }
+}
+
+/// Returns the result of a poll, from the state of a node that may be draining.
+pub(crate) fn availability(
     machine: &Machine,
     session: SessionId,
     tubes: &[TubeName],
     timestamp: Timestamp,
+    is_draining: bool,
 ) -> JobAvailability {
     let now = timestamp.max(machine.now());
+    let has_reservations = machine.has_reservations(session);
+    let refuses_reserves = is_draining && has_reservations;
+    let best = if refuses_reserves {
+        None
+    } else {
+        machine.best_ready(tubes)
+    };
     JobAvailability {
-        ready: machine
-            .best_ready(tubes)
-            .map(|(priority, created)| (priority, now.0.saturating_sub(created.0))),
-        has_reservations: machine.has_reservations(session),
+        ready: best.map(|(priority, created)| (priority, now.0.saturating_sub(created.0))),
+        has_reservations,
         deadline_soon: machine
             .deadline_soon_at(session)
             .is_some_and(|timestamp| timestamp <= now),
+        refuses_reserves,
         version: machine.routing_version(),
     }
 }

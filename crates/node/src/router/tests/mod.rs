@@ -2,23 +2,27 @@
 //! manual clock and no tasks.
 
 mod drain;
+mod model;
 mod outage;
+mod pipelines;
 mod random;
 mod resumable;
 mod retry;
 mod routing;
+mod timeouts;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Instant};
 
 use parking_lot::Mutex;
 use trellis_api::permissions::Permissions;
 use trellis_queue::{GroupEntry, LeaderCommand, RoutingRule, RoutingTable};
-use trellis_types::{ConnectionId, GroupId, IncarnationId, JobId, SessionId, Timestamp, TubeName};
+use trellis_types::{ConnectionId, GroupId, JobId, Priority, SessionId, Timestamp, TubeName};
 use trellis_wire::beanstalk::Request;
 
 use super::{GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability, Router, RouterAction};
 use crate::{
     ClientRights, CloseReason, ReplySink, SessionReply, SessionRequest,
+    groups::link::session::availability,
     reply_queue::ReplyQueue,
     session::{
         Phase, SessionKind,
@@ -37,6 +41,16 @@ struct ShardedFixture {
     version: u64,
     /// While this is set, the events of the remote group are held back.
     remote_is_stalled: bool,
+    /// While this is set, no session can be opened in the remote group.
+    remote_is_unreachable: bool,
+    /// The remote group's node is draining. Another one replaces it once it has no session.
+    relay_is_draining: bool,
+    /// The remote group's polls ignore its drain, as in release 0.7.0.
+    relay_is_old: bool,
+    /// While this is set, the remote group's polls report a job that does not exist.
+    remote_offers_phantom: bool,
+    /// The number of requests and polls that the remote group has received.
+    remote_messages: usize,
 }
 
 struct TestClient {
@@ -47,13 +61,19 @@ struct TestClient {
     is_closed: bool,
     /// The client's node is stalled. Its events are queued until it resumes.
     is_frozen: bool,
+    /// When the router has asked to run again.
+    wakeup: Option<Instant>,
+    /// Only time has passed, and `wakeup` is not due, so the router's task would not run.
+    is_asleep: bool,
+    /// Why the latest session in the remote group was not opened, until the router learns it.
+    refusal: Option<GroupSessionEnd>,
 }
 
 struct TestSession {
     id: ConnectionId,
     events: Arc<Mutex<Vec<GroupEvent>>>,
-    /// The number and tubes of the pending long poll.
-    long_poll: Option<(u64, Vec<TubeName>)>,
+    /// The number and tubes of the pending poll, and whether it is a long poll.
+    poll: Option<(u64, Vec<TubeName>, bool)>,
 }
 
 struct EventSink(Arc<Mutex<Vec<GroupEvent>>>);
@@ -89,8 +109,10 @@ fn table(version: u64, rules: &[(&str, GroupId)]) -> RoutingTable {
 impl ShardedFixture {
     fn new() -> Self {
         let mut groups = BTreeMap::new();
+        let now = SessionFixture::new().now;
         for number in [HOME, REMOTE] {
             let mut group_fixture = SessionFixture::new();
+            group_fixture.now = now;
             group_fixture.apply_leader_command(LeaderCommand::JoinGroups(number));
             groups.insert(number, group_fixture);
         }
@@ -99,6 +121,11 @@ impl ShardedFixture {
             clients: Vec::new(),
             version: 0,
             remote_is_stalled: false,
+            remote_is_unreachable: false,
+            relay_is_draining: false,
+            relay_is_old: false,
+            remote_offers_phantom: false,
+            remote_messages: 0,
         };
         sharded.set_rules(&[("away*", REMOTE)]);
         sharded
@@ -108,16 +135,18 @@ impl ShardedFixture {
     fn set_rules(&mut self, rules: &[(&str, GroupId)]) {
         self.version += 1;
         let table = table(self.version, rules);
-        let mut now = None;
         for group_fixture in self.groups.values_mut() {
             group_fixture.apply_leader_command(LeaderCommand::SetRouting(Box::new(table.clone())));
-            now = Some(group_fixture.now);
         }
-        let (table, now) = (Arc::new(table), now.expect("there are groups"));
+        let table = Arc::new(table);
         let running = self.clients.iter_mut().filter(|client| !client.is_frozen);
         for client in running {
-            client.router.update_table(table.clone(), now);
+            client.router.update_table(table.clone());
         }
+    }
+
+    fn now(&self) -> Instant {
+        self.groups[&HOME].now
     }
 
     fn connect(&mut self) -> usize {
@@ -130,6 +159,9 @@ impl ShardedFixture {
             reserved_jobs: Vec::new(),
             is_closed: false,
             is_frozen: false,
+            wakeup: None,
+            is_asleep: false,
+            refusal: None,
         });
         self.clients.len() - 1
     }
@@ -159,7 +191,45 @@ impl ShardedFixture {
         for group_fixture in self.groups.values_mut() {
             group_fixture.advance(ms);
         }
+        self.advance_relay_drain();
+        let now = self.now();
+        for client in &mut self.clients {
+            client.is_asleep = client.wakeup.is_none_or(|wakeup| now < wakeup);
+        }
         self.run_until_idle();
+        for client in &mut self.clients {
+            client.is_asleep = false;
+        }
+    }
+
+    /// Advances the time in steps, so that each timer fires close to its time.
+    fn pass(&mut self, ms: u64) {
+        for _ in 0..ms / 50 {
+            self.advance(50);
+        }
+    }
+
+    fn drain_relay(&mut self) {
+        let relay = self.groups.get_mut(&REMOTE).expect("a group");
+        relay.table.begin_drain(relay.now);
+        self.relay_is_draining = true;
+        self.run_until_idle();
+    }
+
+    /// Applies the rules of a drain as the relay's node does, and replaces that node at the end.
+    fn advance_relay_drain(&mut self) {
+        if !self.relay_is_draining {
+            return;
+        }
+        let relay = self.groups.get_mut(&REMOTE).expect("a group");
+        for id in relay.table.session_ids() {
+            let has_jobs = job_availability(relay, id, &[], true).has_reservations;
+            relay.table.advance_drain(id, has_jobs, relay.now);
+        }
+        if relay.table.session_ids().is_empty() {
+            relay.forget_drain();
+            self.relay_is_draining = false;
+        }
     }
 
     /// Breaks the client's link to a group, which ends its session there.
@@ -180,7 +250,7 @@ impl ShardedFixture {
         let client = &mut self.clients[index];
         client.is_frozen = true;
         if session_is_lost && let Some(session) = client.sessions.get_mut(&REMOTE) {
-            session.long_poll = None;
+            session.poll = None;
             let group_fixture = self.groups.get_mut(&REMOTE).expect("a group");
             group_fixture.table.disconnect(session.id);
             session
@@ -194,11 +264,9 @@ impl ShardedFixture {
     fn unfreeze(&mut self, index: usize) {
         let machine = &self.groups[&HOME].machine;
         let table = Arc::new(machine.routing().expect("a table").clone());
-        let now = self.groups[&HOME].now;
-        let client = &mut self.clients[index];
-        client.is_frozen = false;
+        self.clients[index].is_frozen = false;
         self.deliver_events(index);
-        self.clients[index].router.update_table(table, now);
+        self.clients[index].router.update_table(table);
         self.run_until_idle();
     }
 
@@ -228,14 +296,23 @@ impl ShardedFixture {
     fn run_actions(&mut self, index: usize) -> bool {
         let now = self.groups[&HOME].now;
         let client = &mut self.clients[index];
-        if client.is_closed || client.is_frozen {
+        if client.is_closed || client.is_frozen || client.is_asleep {
             return false;
         }
-        client.router.drive(now);
+        client.wakeup = client.router.drive(now);
         let actions = client.router.take_actions();
         let busy = !actions.is_empty();
         for action in actions {
+            if let RouterAction::Submit(REMOTE, _) | RouterAction::Control(REMOTE, _) = action {
+                self.remote_messages += 1;
+            }
             match action {
+                RouterAction::Open(REMOTE) if self.remote_is_unreachable => {
+                    client.refusal = Some(GroupSessionEnd::Unreachable);
+                }
+                RouterAction::Open(REMOTE) if self.relay_is_draining => {
+                    client.refusal = Some(GroupSessionEnd::Closed(CloseReason::Drained));
+                }
                 RouterAction::Open(group) => {
                     let events = Arc::new(Mutex::new(Vec::new()));
                     let reply_queue = ReplyQueue::new(Arc::new(EventSink(events.clone())));
@@ -246,7 +323,7 @@ impl ShardedFixture {
                     let session = TestSession {
                         id: id.expect("a session"),
                         events,
-                        long_poll: None,
+                        poll: None,
                     };
                     client.sessions.insert(group, session);
                 }
@@ -266,18 +343,9 @@ impl ShardedFixture {
                         GroupRequest::Poll {
                             number,
                             tubes,
-                            long_poll: false,
-                        } => {
-                            let availability = job_availability(group_fixture, session.id, &tubes);
-                            session
-                                .events
-                                .lock()
-                                .push(GroupEvent::PollResult(number, Some(availability)));
-                        }
-                        GroupRequest::Poll { number, tubes, .. } => {
-                            session.long_poll = Some((number, tubes))
-                        }
-                        GroupRequest::CancelPoll => session.long_poll = None,
+                            long_poll,
+                        } => session.poll = Some((number, tubes, long_poll)),
+                        GroupRequest::CancelPoll => session.poll = None,
                         GroupRequest::EndWait => group_fixture.table.cancel_wait(session.id, now),
                         GroupRequest::HalfClose => group_fixture.table.on_hang_up(session.id, now),
                         GroupRequest::Rights(rights) => {
@@ -319,17 +387,33 @@ impl ShardedFixture {
         for (group, session) in
             sessions.filter(|(group, _)| **group != REMOTE || !self.remote_is_stalled)
         {
-            if let Some((number, tubes)) = &session.long_poll {
-                let availability = job_availability(&self.groups[group], session.id, tubes);
-                if availability.ready.is_some() || availability.deadline_soon {
-                    events.push((*group, GroupEvent::PollResult(*number, Some(availability))));
-                    session.long_poll = None;
+            let group_fixture = &self.groups[group];
+            for mut event in std::mem::take(&mut *session.events.lock()) {
+                if let GroupEvent::Replies(_, version) = &mut event {
+                    *version = group_fixture.machine.routing_version();
+                }
+                events.push((*group, event));
+            }
+            let is_open = group_fixture.table.session_ids().contains(&session.id);
+            if is_open && let Some((number, tubes, long_poll)) = &session.poll {
+                let is_draining = *group == REMOTE && self.relay_is_draining && !self.relay_is_old;
+                let mut result = job_availability(group_fixture, session.id, tubes, is_draining);
+                if *group == REMOTE && self.remote_offers_phantom {
+                    result.ready = Some((Priority(0), u64::MAX));
+                }
+                let has_news =
+                    result.ready.is_some() || result.deadline_soon || result.refuses_reserves;
+                if has_news || !long_poll {
+                    events.push((*group, GroupEvent::PollResult(*number, Some(result))));
+                    session.poll = None;
                 }
             }
-            let queued = std::mem::take(&mut *session.events.lock());
-            events.extend(queued.into_iter().map(|event| (*group, event)));
+        }
+        if let Some(end) = client.refusal.take() {
+            events.push((REMOTE, GroupEvent::Ended(end)));
         }
         let busy = !events.is_empty();
+        client.is_asleep &= !busy;
         for (group, event) in events {
             if matches!(event, GroupEvent::Ended(_)) {
                 client.sessions.remove(&group);
@@ -355,31 +439,25 @@ fn job_availability(
     group_fixture: &SessionFixture,
     id: ConnectionId,
     tubes: &[TubeName],
+    is_draining: bool,
 ) -> JobAvailability {
     let Phase::Open(incarnation) = group_fixture.table.phase() else {
         return JobAvailability::default();
     };
-    let session = session_id(incarnation, id);
-    let (machine, now) = (
-        &group_fixture.machine,
-        Timestamp(group_fixture.cluster_time_ms),
-    );
-    JobAvailability {
-        ready: machine
-            .best_ready(tubes)
-            .map(|(priority, created)| (priority, now.0 - created.0)),
-        has_reservations: machine.has_reservations(session),
-        deadline_soon: machine
-            .deadline_soon_at(session)
-            .is_some_and(|at| at <= now),
-        version: machine.routing_version(),
-    }
+    let session = SessionId {
+        incarnation,
+        connection: id,
+    };
+    let now = Timestamp(group_fixture.cluster_time_ms);
+    availability(&group_fixture.machine, session, tubes, now, is_draining)
 }
 
-fn session_id(incarnation: IncarnationId, connection: ConnectionId) -> SessionId {
-    SessionId {
-        incarnation,
-        connection,
+/// Returns the seeds up to `last`, or up to the variable `LAST_SEED`, or only the one in `SEED`.
+fn seeds(last: u64) -> RangeInclusive<u64> {
+    let from_variable = |name| Some(std::env::var(name).ok()?.parse().expect("a number"));
+    match from_variable("SEED") {
+        Some(seed) => seed..=seed,
+        None => 0..=from_variable("LAST_SEED").unwrap_or(last),
     }
 }
 

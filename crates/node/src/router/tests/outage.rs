@@ -123,7 +123,10 @@ fn blocking_reserves_and_commands_for_a_held_job_wait_for_a_group_that_is_down()
     );
 
     fixture.remote_is_stalled = false;
-    fixture.run_until_idle();
+    for client in clients {
+        fixture.clients[client].router.down_groups.clear();
+    }
+    fixture.advance(1_000);
     assert_eq!(fixture.take_replies(holder), ["Deleted"]);
     for client in [waiter, two_group_waiter] {
         assert_eq!(fixture.clients[client].reserved_jobs.len(), 1);

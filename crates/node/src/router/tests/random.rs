@@ -1,15 +1,18 @@
 //! A randomized test of routers. Workers reserve and settle jobs while links break, nodes stall,
-//! tubes move and rights change.
+//! tubes move and rights change. [`pipelines`](super::pipelines) checks the replies of one client.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IteratorRandom as _};
 use trellis_types::{GroupId, JobId, Priority, Seconds};
 use trellis_wire::beanstalk::Request;
 
-use super::{HOME, REMOTE, ShardedFixture, watch_only};
-use crate::session::tests::tube;
+use super::{HOME, REMOTE, ShardedFixture, seeds, watch_only};
+use crate::session::tests::{COMMIT_TIMEOUT, tube};
 
 const TUBES: [&str; 3] = ["here", "away.a", "away.b"];
 
@@ -20,6 +23,8 @@ struct WorkerModel {
     /// The number of unanswered reserves. They are the worker's latest commands.
     pending_reserves: usize,
     reserved_jobs: BTreeSet<JobId>,
+    /// For how long the worker's node has been stalled since it sent those reserves.
+    frozen_for: Duration,
 }
 
 struct RandomScenario {
@@ -58,7 +63,7 @@ impl RandomScenario {
             (5, _) if self.workers.len() < 4 => self.add_worker(),
             (6, _) => {
                 let ms = self.random.random_range(1..3_000);
-                self.fixture.advance(ms);
+                self.advance(ms);
             }
             (7, _) => self.move_empty_tube(),
             (8, Some(worker)) => {
@@ -81,6 +86,15 @@ impl RandomScenario {
             (_, None) => self.add_worker(),
         }
         self.process_replies();
+    }
+
+    fn advance(&mut self, ms: u64) {
+        for (index, worker) in &mut self.workers {
+            if self.fixture.clients[*index].is_frozen {
+                worker.frozen_for += Duration::from_millis(ms);
+            }
+        }
+        self.fixture.pass(ms);
     }
 
     fn put_job(&mut self) {
@@ -118,6 +132,7 @@ impl RandomScenario {
         let idle = WorkerModel {
             pending_reserves: 0,
             reserved_jobs: BTreeSet::new(),
+            frozen_for: Duration::ZERO,
         };
         self.workers.insert(worker, idle);
     }
@@ -134,6 +149,7 @@ impl RandomScenario {
         if worker.pending_reserves > 0 {
             return;
         }
+        worker.frozen_for = Duration::ZERO;
         let job = worker
             .reserved_jobs
             .iter()
@@ -198,8 +214,13 @@ impl RandomScenario {
                         let job = JobId(job.parse().expect("a number"));
                         assert!(worker.reserved_jobs.insert(job), "{job} twice");
                     }
-                    None if ["TimedOut", "InternalError"].contains(&&*reply) => {
-                        worker.pending_reserves -= 1
+                    None if reply == "TimedOut" => worker.pending_reserves -= 1,
+                    None if reply == "InternalError" => {
+                        assert!(
+                            worker.frozen_for >= COMMIT_TIMEOUT,
+                            "both groups are available"
+                        );
+                        worker.pending_reserves -= 1;
                     }
                     None => assert!(
                         ["Deleted", "Released", "closed: OutcomeUnknown"].contains(&&*reply),
@@ -283,14 +304,7 @@ impl std::fmt::Debug for WorkerModel {
 /// that no job is lost, and that no job stays ready while a worker waits for it.
 #[test]
 fn each_job_has_at_most_one_worker_under_random_faults() {
-    let seeds = match std::env::var("SEED") {
-        Ok(seed) => {
-            let seed = seed.parse().expect("SEED is a number");
-            seed..=seed
-        }
-        Err(_) => 0..=400,
-    };
-    for seed in seeds {
+    for seed in seeds(400) {
         println!("SEED={seed} replays this");
         let mut scenario = RandomScenario::new(seed);
         for _ in 0..80 {

@@ -1,11 +1,12 @@
-//! Tests of requests that are retried after later requests of the pipeline were sent.
+//! Tests of which requests run together, and of requests that are retried in a pipeline.
 
-use trellis_types::{JobId, Seconds};
+use trellis_types::{JobId, Priority, Seconds};
 use trellis_wire::beanstalk::Request;
 
 use super::{REMOTE, ShardedFixture, watch_only};
 use crate::session::tests::{COMMIT_TIMEOUT, put, tube};
 
+const POLL: Request = Request::ReserveWithTimeout(Seconds(0));
 const RESERVE_FOR_5_S: Request = Request::ReserveWithTimeout(Seconds(5));
 
 fn remote_job(sequence: u64) -> JobId {
@@ -59,7 +60,7 @@ fn a_put_to_a_moved_tube_does_not_wait_for_a_later_reserve() {
 }
 
 #[test]
-fn an_interrupted_reserve_does_not_fail_because_an_earlier_retry_is_slow() {
+fn a_reserve_does_not_fail_because_an_earlier_retry_is_slow() {
     for (responses, expected) in [(0, "TimedOut"), (1, "reserved 1")] {
         let mut fixture = ShardedFixture::new();
         fixture.remote_is_stalled = true;
@@ -72,6 +73,7 @@ fn an_interrupted_reserve_does_not_fail_because_an_earlier_retry_is_slow() {
         fixture.send(server, vec![put("response"); responses]);
         fixture.remote_is_stalled = false;
         fixture.run_until_idle();
+        fixture.advance(1_000);
         let inserted = format!("inserted {}", remote_job(1));
         assert_eq!(fixture.take_replies(client), [&inserted, expected]);
     }
@@ -103,7 +105,6 @@ fn a_job_does_not_wait_behind_a_repeated_reserve() {
         fixture.send(worker, [Request::Reserve, RESERVE_FOR_5_S]);
         fixture.advance(waited_ms);
 
-        // This ends the wait of the first reserve, and lets the second one get the job.
         fixture.set_rights(worker, &["consume"]);
         assert_eq!(fixture.take_replies(worker), [reserved(1)]);
 
@@ -111,37 +112,6 @@ fn a_job_does_not_wait_behind_a_repeated_reserve() {
         fixture.send(producer, [put("y")]);
         assert_eq!(fixture.take_replies(worker), [reserved(2)]);
     }
-}
-
-#[test]
-fn a_reserve_that_gave_up_its_job_does_not_fail_because_an_earlier_retry_is_slow() {
-    let mut fixture = ShardedFixture::new();
-    let producer = fixture.connect();
-    fixture.send(producer, [Request::Use(tube("input.b")), put("x")]);
-    let worker = fixture.connect();
-    fixture.set_rights(worker, &["consume:input.a", "produce"]);
-    fixture.send(worker, watch_only(&["input.a", "input.b"]));
-    fixture.send(worker, [Request::Use(tube("output"))]);
-    fixture.take_replies(worker);
-    fixture.send(worker, [Request::Reserve]);
-
-    // The rest of the pipeline is sent before the first reserve reports its interruption.
-    fixture.freeze(worker, false);
-    fixture.set_rules(&[("output", REMOTE)]);
-    fixture.set_rights(worker, &["consume", "produce"]);
-    fixture.remote_is_stalled = true;
-    fixture.send(worker, [put("y"), RESERVE_FOR_5_S]);
-    fixture.clients[worker].is_frozen = false;
-    fixture.run_until_idle();
-    fixture.unfreeze(worker);
-    fixture.advance(100);
-    assert_eq!(fixture.take_replies(worker), ["reserved 1"]);
-
-    fixture.advance(COMMIT_TIMEOUT.as_millis() as u64);
-    fixture.remote_is_stalled = false;
-    fixture.run_until_idle();
-    let inserted = format!("inserted {}", remote_job(1));
-    assert_eq!(fixture.take_replies(worker), [&inserted, "TimedOut"]);
 }
 
 #[test]
@@ -158,11 +128,64 @@ fn the_timeout_of_a_repeated_reserve_excludes_the_wait_for_an_earlier_one() {
 }
 
 #[test]
-fn a_confirmation_is_repeated_if_an_earlier_request_replaces_its_poll() {
-    let (mut fixture, _, worker) = worker_without_access_to_jobs(2);
-    let reserve_job = Request::ReserveJob(remote_job(1));
-    fixture.send(worker, [Request::Reserve, reserve_job, Request::Reserve]);
-    fixture.advance(3_000);
+fn a_job_that_was_answered_with_buried_stays_buried_after_a_slow_reply() {
+    let (mut fixture, producer, _) = worker_without_access_to_jobs(1);
+    let job = remote_job(1);
+    let bury = Request::Bury {
+        job,
+        priority: Priority(0),
+    };
+    fixture.take_replies(producer);
+    fixture.remote_is_stalled = true;
+    fixture.send(producer, [Request::ReserveJob(job), bury]);
+    fixture.advance(2_300);
+    fixture.remote_is_stalled = false;
+    fixture.run_until_idle();
+    assert_eq!(fixture.take_replies(producer), [&reserved(1), "Buried"]);
+    assert_eq!(fixture.jobs(), (0, 0));
+}
+
+#[test]
+fn only_writes_and_polls_have_a_request_started_behind_them() {
+    let job = remote_job(1);
+    let same_tube = Request::Use(tube("away"));
+    for (requests, started) in [
+        (vec![put("a"), same_tube, put("b"), Request::Delete(job)], 3),
+        (vec![Request::Delete(job), Request::Reserve, put("a")], 2),
+        (
+            vec![Request::Touch(job), POLL, POLL, POLL, Request::Reserve],
+            4,
+        ),
+        (vec![put("a"), Request::Delete(job), POLL], 2),
+        (vec![POLL, put("a")], 1),
+        (vec![Request::ReserveJob(job), Request::Delete(job)], 1),
+        (vec![Request::Kick { bound: 1 }, Request::KickJob(job)], 1),
+    ] {
+        let mut fixture = ShardedFixture::new();
+        let client = fixture.connect();
+        fixture.send(client, [Request::Use(tube("away"))]);
+        fixture.send(client, watch_only(&["away"]));
+        fixture.remote_is_stalled = true;
+        fixture.remote_messages = 0;
+        fixture.send(client, requests.clone());
+        assert_eq!(fixture.remote_messages, started, "{requests:?}");
+    }
+}
+
+#[test]
+fn the_job_of_a_repeated_poll_does_not_confirm_the_lost_job_of_a_later_one() {
+    let (mut fixture, producer, worker) = worker_without_access_to_jobs(2);
     fixture.set_rights(worker, &["consume"]);
-    assert_eq!(fixture.take_replies(worker), [reserved(2), reserved(1)]);
+    fixture.remote_is_stalled = true;
+    fixture.send(worker, [POLL, POLL]);
+    fixture.advance(3_000);
+
+    // Both reservations end undelivered, as they would at the end of their time to run.
+    let relay = fixture.groups.get_mut(&REMOTE).expect("a group");
+    relay.cluster_time_ms += 60_000;
+    relay.commit_all();
+    fixture.send(producer, [Request::Delete(remote_job(2))]);
+    fixture.remote_is_stalled = false;
+    fixture.pass(100);
+    assert_eq!(fixture.take_replies(worker), [&reserved(1), "TimedOut"]);
 }

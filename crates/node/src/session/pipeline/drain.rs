@@ -1,9 +1,9 @@
-//! Handles a session's reserves while its node drains.
+//! Handles a session's reserves, and its close, while its node drains.
 
 use std::time::Instant;
 
-use super::{RequestState, SessionState};
-use crate::{SessionReply, SessionRequest};
+use super::{RequestState, SessionState, Slot};
+use crate::{CloseReason, SessionReply, SessionRequest, session::SessionKind};
 
 fn is_reserve(request: &SessionRequest) -> bool {
     request.properties().is_reserve
@@ -38,6 +38,24 @@ impl SessionState {
             _ => false,
         };
         Some(&slot.request).filter(|request| is_empty && is_reserve(request))
+    }
+
+    /// Returns the reason to report if the session is closed now for `reason`.
+    ///
+    /// After `Drained`, the router of another group repeats the unanswered requests, or refuses a
+    /// put with `DRAINING`. That is wrong for a write that may have been executed.
+    pub(crate) fn close_reason(&self, reason: CloseReason) -> CloseReason {
+        let may_have_written = |slot: &Slot| {
+            let is_write =
+                slot.request.as_beanstalk().is_some() && !slot.request.properties().is_retryable;
+            is_write && !matches!(slot.state, RequestState::Queued)
+        };
+        let invites_retry = reason == CloseReason::Drained && self.kind == SessionKind::Remote;
+        if invites_retry && self.slots.iter().any(may_have_written) {
+            CloseReason::OutcomeUnknown
+        } else {
+            reason
+        }
     }
 
     /// Sends the reply to [`Self::refused_reserve`].

@@ -4,6 +4,10 @@ use trellis_types::{JobId, SessionId};
 use trellis_wire::beanstalk::Request;
 
 use super::{POLL, RESERVE, SessionFixture, put};
+use crate::{
+    CloseReason,
+    session::{SessionKind, SessionTable},
+};
 
 impl SessionFixture {
     /// Runs a drain for `ms` milliseconds. Returns whether it must still wait for a session.
@@ -72,4 +76,24 @@ fn a_refused_poll_gets_no_false_timeout_when_the_drain_ends() {
     fixture.table.begin_shutdown(fixture.now);
     fixture.run_effects();
     assert_eq!(worker.take_replies(), ["inserted 1", "closed: Drained"]);
+}
+
+#[test]
+fn a_stop_lets_a_router_repeat_only_requests_that_cannot_have_taken_effect() {
+    let stops: [fn(&mut SessionTable, CloseReason); 2] =
+        [SessionTable::close_all, SessionTable::fence];
+    for stop in stops {
+        for (request, close) in [
+            (put("x"), "closed: OutcomeUnknown"),
+            (RESERVE, "closed: Drained"),
+        ] {
+            let mut fixture = SessionFixture::new();
+            let router = fixture.connect_as(SessionKind::Remote);
+            fixture.send(&router, [request]);
+            fixture.send_batches();
+            stop(&mut fixture.table, CloseReason::Drained);
+            fixture.run_effects();
+            assert_eq!(router.take_replies(), [close]);
+        }
+    }
 }

@@ -175,12 +175,21 @@ impl SessionFixture {
         self.apply(EntryContent::Leader(vec![command]));
     }
 
+    /// Makes the table accept sessions again, as another node of its group would.
+    pub(crate) fn forget_drain(&mut self) {
+        self.table.drain = None;
+    }
+
     pub(super) fn connect(&mut self) -> Client {
+        self.connect_as(SessionKind::Beanstalk)
+    }
+
+    pub(super) fn connect_as(&mut self, kind: SessionKind) -> Client {
         let received = Arc::new(Mutex::new(Vec::new()));
         let reply_queue = ReplyQueue::new(Arc::new(RecordingSink(received.clone())));
         let id = self
             .table
-            .open_session(SessionKind::Beanstalk, reply_queue.clone())
+            .open_session(kind, reply_queue.clone())
             .expect("a session");
         Client {
             id,
