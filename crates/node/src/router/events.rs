@@ -296,7 +296,7 @@ impl Router {
                     reserve.set_result(group, None);
                 }
                 RouteState::Reserving(reserve) => reserve.set_result(group, None),
-                RouteState::Gathering(gathering) => gathering.on_session_end(group),
+                RouteState::Gathering(gathering) => gathering.set_sent(group, false),
                 _ => {}
             }
         }

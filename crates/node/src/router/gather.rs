@@ -5,12 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use trellis_queue::ServerView;
+use trellis_queue::{RoutingTable, ServerView};
 use trellis_types::GroupId;
 use trellis_wire::beanstalk::Request;
 
-use super::{ExpectedReply, Router};
-use crate::{ServerStats, SessionReply};
+use crate::{ServerStats, SessionReply, SessionRequest};
 
 /// `stats` omits a group that takes longer than this, and reports the omission.
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,16 +23,22 @@ pub(super) struct PartialReplies {
     pub(super) deadline: Instant,
 }
 
-impl Router {
-    /// Returns the first state of the first request, which goes to all groups.
-    pub(super) fn start_gather(&self, now: Instant) -> PartialReplies {
-        let timeout = match self.slots[0].request.as_beanstalk() {
-            Some(Request::Stats) => STATS_TIMEOUT.min(self.group_timeout),
-            _ => self.group_timeout,
+impl PartialReplies {
+    pub(super) fn new(
+        request: &SessionRequest,
+        table: &RoutingTable,
+        now: Instant,
+        group_timeout: Duration,
+    ) -> Self {
+        let timeout = match request.as_beanstalk() {
+            Some(Request::Stats) => STATS_TIMEOUT.min(group_timeout),
+            _ => group_timeout,
         };
-        let groups = self.table.groups.iter();
-        let live = groups.filter(|group| !group.addresses.is_empty());
-        PartialReplies {
+        let live = table
+            .groups
+            .iter()
+            .filter(|group| !group.addresses.is_empty());
+        Self {
             parts: BTreeMap::new(),
             pending: live.map(|group| (group.number, false)).collect(),
             missing: BTreeSet::new(),
@@ -41,34 +46,22 @@ impl Router {
         }
     }
 
-    /// Sends the first request to the groups that lack it, unless they are down.
-    pub(super) fn request_parts(&mut self, replies: &mut PartialReplies) {
-        let unsent = replies.pending.iter().filter(|(_, is_sent)| !**is_sent);
-        for group in unsent.map(|(group, _)| *group).collect::<Vec<_>>() {
-            if self.down_groups.contains(&group) {
-                replies.add_part(group, SessionReply::InternalError);
-            } else if self.may_contact(group) {
-                let request = self.with_tubes(&self.slots[0].request, Vec::new());
-                self.send(group, request, ExpectedReply::Part(self.first_number));
-                replies.pending.insert(group, true);
-            }
-        }
+    /// Returns the groups that have not replied, and whose current session lacks the request.
+    pub(super) fn unsent(&self) -> Vec<GroupId> {
+        let unsent = self.pending.iter().filter(|(_, is_sent)| !**is_sent);
+        unsent.map(|(group, _)| *group).collect()
     }
-}
 
-impl PartialReplies {
+    pub(super) fn set_sent(&mut self, group: GroupId, is_sent: bool) {
+        self.pending.entry(group).and_modify(|old| *old = is_sent);
+    }
+
     pub(super) fn add_part(&mut self, group: GroupId, reply: SessionReply) {
         self.pending.remove(&group);
         match reply {
             SessionReply::InternalError => drop(self.missing.insert(group)),
             reply => drop(self.parts.insert(group, reply)),
         }
-    }
-
-    pub(super) fn on_session_end(&mut self, group: GroupId) {
-        self.pending
-            .entry(group)
-            .and_modify(|is_sent| *is_sent = false);
     }
 
     /// Returns the combined reply once all groups have responded or the deadline has passed.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use trellis_types::{ResumeRefusal, Seconds, TubeName, limits};
 use trellis_wire::beanstalk::Request;
 
-use super::{ExpectedReply, Plan, RouteState, Router, RouterAction, Slot};
+use super::{ExpectedReply, Plan, RouteState, Router, RouterAction, Slot, gather::PartialReplies};
 use crate::{RoutedRequest, SessionReply, SessionRequest, TubeRefChange, TubeStats};
 
 /// How long `quit` waits for the groups to release the client's jobs.
@@ -85,7 +85,15 @@ impl Router {
                     None => RouteState::Done(reply),
                 }
             }
-            Plan::Gather => RouteState::Gathering(self.start_gather(now)),
+            Plan::Gather => {
+                let request = &self.slots[index].request;
+                RouteState::Gathering(PartialReplies::new(
+                    request,
+                    &self.table,
+                    now,
+                    self.group_timeout,
+                ))
+            }
             Plan::MultiGroupReserve => self.start_reserve(),
             Plan::Quit => {
                 self.quit_deadline = Some(now + QUIT_TIMEOUT);
@@ -102,6 +110,19 @@ impl Router {
         };
         self.slots[index].state = state;
         true
+    }
+
+    /// Sends the first request to the groups that lack it, unless they are down.
+    pub(super) fn request_parts(&mut self, replies: &mut PartialReplies) {
+        for group in replies.unsent() {
+            if self.down_groups.contains(&group) {
+                replies.add_part(group, SessionReply::InternalError);
+            } else if self.may_contact(group) {
+                let request = self.with_tubes(&self.slots[0].request, Vec::new());
+                self.send(group, request, ExpectedReply::Part(self.first_number));
+                replies.set_sent(group, true);
+            }
+        }
     }
 
     /// Whether `request` concerns a job that the client has reserved. Refusing it early could make

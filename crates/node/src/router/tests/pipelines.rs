@@ -16,7 +16,7 @@ use trellis_wire::beanstalk::Request;
 use super::{
     HOME, REMOTE, ShardedFixture,
     model::{Job, Model},
-    seeds,
+    seeds, watch_only,
 };
 use crate::session::tests::{COMMIT_TIMEOUT, tube};
 
@@ -106,6 +106,12 @@ impl Scenario {
     }
 
     fn run(&mut self) {
+        // Otherwise few clients would depend only on the other group.
+        if self.random.random() {
+            let mut batch = watch_only(&["away.a"]);
+            batch.push(Request::Use(tube("away.a")));
+            self.send(batch);
+        }
         for step in 0.. {
             let is_calm = !self.is_disturbed_since(self.fixture.now());
             if step >= STEPS && self.unanswered.is_empty() && self.fixture_is_responsive() {
@@ -138,6 +144,10 @@ impl Scenario {
     fn send_batch(&mut self) {
         let length = [1, 1, 2, 3, 6, 10][self.random.random_range(0..6)];
         let batch: Vec<_> = (0..length).flat_map(|_| self.draw_commands()).collect();
+        self.send(batch);
+    }
+
+    fn send(&mut self, batch: Vec<Request>) {
         println!("sends {batch:?}");
         self.unanswered.extend(batch.clone());
         self.first_since = self.fixture.now();
