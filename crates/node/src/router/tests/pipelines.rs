@@ -22,6 +22,8 @@ use crate::session::tests::{COMMIT_TIMEOUT, tube};
 
 const TUBES: [&str; 4] = ["default", "here", "away.a", "away.b"];
 
+const POLL: Request = Request::ReserveWithTimeout(Seconds(0));
+
 const STEP_MS: u64 = 50;
 const STEPS: usize = 1_200;
 
@@ -160,7 +162,6 @@ impl Scenario {
         let job = self.model.jobs.keys().copied().choose(&mut self.random);
         let job = job.unwrap_or(JobId(999));
         let priority = self.draw_priority();
-        let poll = Request::ReserveWithTimeout(Seconds(0));
         let command = match self.random.random_range(0..27) {
             0..5 => put(priority, [0, 0, 100_000][self.random.random_range(0..3)]),
             5..8 => Request::Delete(job),
@@ -176,7 +177,7 @@ impl Scenario {
             13 => Request::KickJob(job),
             14 => Request::Kick { bound: 100 },
             15 => Request::Peek(job),
-            16 => return vec![poll; 3],
+            16 => return vec![POLL; 3],
             17 | 18 => Request::ReserveWithTimeout(Seconds(
                 [0, 1, 3, 7, 12][self.random.random_range(0..5)],
             )),
@@ -362,6 +363,8 @@ impl Scenario {
                     _ => recovered_at,
                 }
             }
+            // A draining node withholds the reply for up to a second.
+            Some(_) if self.is_refused() => due_at + Duration::from_secs(1),
             _ => due_at,
         };
         assert!(
@@ -437,7 +440,9 @@ impl Scenario {
             Request::Reserve => assert_eq!((reply, self.is_refused()), ("DeadlineSoon", true)),
             _ => assert_eq!(reply, "TimedOut"),
         }
-        if self.is_refused() {
+        // As with one group, a draining node also replies if the client has pipelined more.
+        let is_run_of_polls = *command == POLL && self.unanswered.front() == Some(&POLL);
+        if self.is_refused() || (is_run_of_polls && self.fixture.relay_is_draining) {
             assert_eq!(best_at_home, None);
         } else if let Request::ReserveWithTimeout(Seconds(timeout)) = command {
             assert_eq!(best, None);
