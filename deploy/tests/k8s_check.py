@@ -21,6 +21,7 @@ cordon, taint and drain machines. They create namespaces, and delete them afterw
   KEEP          if set, the namespaces are not deleted
 """
 
+import contextlib
 import functools
 import os
 import sys
@@ -28,7 +29,7 @@ import time
 from collections.abc import Callable
 
 from k8s import changes, disasters, failures, installations, previous, shards, sidecar, teams
-from k8s.clients import Load, report_loads, start_loads
+from k8s.clients import Load, no_http_errors, report_loads, start_loads
 from k8s.commands import CheckError
 from k8s.release import Release, machines, namespace, volumes_can_grow
 
@@ -54,6 +55,15 @@ UNDER_LOAD: dict[Test, float | None] = {
     failures.majority_away: None,
     changes.tls_under_load: 8,
     changes.installed_again: None,
+}
+# These only perform planned operations on a healthy cluster, so no HTTP request may fail.
+PLANNED: set[Test] = {
+    failures.leader_stops,
+    changes.upgrade,
+    changes.misspelt_setting,
+    changes.too_few_replicas,
+    failures.machine_emptied,
+    changes.scaled,
 }
 STANDALONE: list[Test] = [
     installations.two_machines,
@@ -95,8 +105,9 @@ def passes(name: str, action: Callable[[], None]) -> bool:
 
 
 def run_measured(test: Test, release: Release, loads: list[Load]) -> None:
-    test(release)
-    report_loads(loads, UNDER_LOAD[test])
+    with no_http_errors(loads) if test in PLANNED else contextlib.nullcontext():
+        test(release)
+        report_loads(loads, UNDER_LOAD[test])
 
 
 def run_under_load(tests: list[Test]) -> None:

@@ -1,11 +1,13 @@
 """Clients that run in pods of the release's namespace."""
 
 import collections
+import contextlib
 import itertools
 import json
 import os
 import subprocess
 import threading
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +15,16 @@ from .commands import command, expect, wait
 from .release import DEPLOY, Release
 
 SCRIPTS = DEPLOY / "tests/load"
+HTTP_SCRIPT = "managed.py"
+
+# The time on the client's clock, the kind, and the other words of a line.
+Event = tuple[float, str, list[str]]
+
+
+def tally(events: list[Event], wanted: str) -> str:
+    """Counts the events of one kind, as in "3 503, 1 TimeoutError"."""
+    counts = collections.Counter(" ".join(rest) for _, kind, rest in events if kind == wanted)
+    return ", ".join(f"{count} {what}" for what, count in counts.most_common())
 
 
 def start_pod(release: Release, name: str, script: Path, *arguments: str, tube: str = "load", **spec: Any) -> None:
@@ -56,7 +68,8 @@ class Load:
     def __init__(self, release: Release, name: str, script: str, address: str, tube: str = "load", **spec: object) -> None:
         self.release = release
         self.name = name
-        self.events: list[tuple[float, str, list[str]]] = []
+        self.script = script
+        self.events: list[Event] = []
         self.reported = 0
         # A worker needs two writes for each job, so fewer workers would build up a backlog.
         producers = int(os.environ.get("CLIENTS", "2"))
@@ -88,9 +101,8 @@ class Load:
         puts = sorted(at for at, kind, _ in recent if kind == "put")
         times = [at for at, kind, _ in earlier if kind == "put"][-1:] + puts
         pause = max(after - before for before, after in itertools.pairwise(times))
-        errors = collections.Counter(" ".join(rest) for _, kind, rest in recent if kind == "error")
-        listed = ", ".join(f"{count} {error}" for error, count in errors.most_common()) or "none"
-        print(f"  {self.name}: {len(puts)} puts, longest pause {pause:.1f} s, errors: {listed}")
+        failures = f"errors: {tally(recent, 'error') or 'none'}, retries: {tally(recent, 'retry') or 'none'}"
+        print(f"  {self.name}: {len(puts)} puts, longest pause {pause:.1f} s, {failures}")
         return pause
 
     def finish(self) -> str:
@@ -107,7 +119,17 @@ class Load:
 
 def start_loads(release: Release) -> list[Load]:
     """Load on a plain tube and on a managed queue. Needs api.enabled."""
-    return [Load(release, "plain", "load.py", "trellis:11300"), Load(release, "managed", "managed.py", "trellis:11303")]
+    return [Load(release, "plain", "load.py", "trellis:11300"), Load(release, "managed", HTTP_SCRIPT, "trellis:11303")]
+
+
+@contextlib.contextmanager
+def no_http_errors(loads: list[Load]) -> Iterator[None]:
+    """No HTTP request that begins in this block may be given up. An earlier one may still time out because of the previous test."""
+    starts = {load: max(at for at, _, _ in load.events) for load in loads if load.script == HTTP_SCRIPT}
+    yield
+    for load, start in starts.items():
+        errors = tally([event for event in load.events if event[0] > start], "error")
+        expect(not errors, f"{load.name}: requests failed despite their retries: {errors}")
 
 
 def report_loads(loads: list[Load], pause_max: float | None) -> None:
