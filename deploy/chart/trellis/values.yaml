@@ -29,7 +29,8 @@ storage:
 
 # A node sets aside 64 MiB plus a quarter of its memory limit (that quarter is at most 512 MiB), or a fifth of the limit if that is
 # more. The rest holds jobs, at 320 bytes each, or 832 in a managed queue: 1Gi holds 2.3 million jobs or 0.88 million messages
-# (docs/operations/capacity.md). Do not set a CPU limit: a throttled node is treated as failed.
+# (docs/operations/capacity.md). Before you lower the limit, check that `memory_used_bytes` in `trellis status` fits that rest: one
+# pod that is too small stops all puts. Do not set a CPU limit: a throttled node is treated as failed.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 1Gi}
