@@ -122,8 +122,16 @@ def check_units():
 def check_python():
     ruff = "--no-cache --config pyproject.toml . ../sbom.py"
     with tempfile.TemporaryDirectory() as cache:
-        for words in (f"ruff check {ruff}", f"ruff format --check {ruff}", f"mypy --cache-dir={cache}", "unittest test_chart"):
+        for words in (f"ruff check {ruff}", f"ruff format --check {ruff}", f"mypy --cache-dir={cache}", "unittest test_chart test_load"):
             run(sys.executable, "-m", *words.split(), cwd=DEPLOY / "tests")
+
+
+def check_rollbacks():
+    """Helm counts a refused upgrade as a revision, so a rollback without a number can install the refused values."""
+    docs = DEPLOY.parent / "docs"
+    for page in (*docs.glob("operations/*.md"), *docs.glob("runbooks/*.md"), CHART / "templates/NOTES.txt"):
+        if re.search(r"helm\s+rollback(?!\s+\S+\s+REVISION)", page.read_text()):
+            problem(f"{page.name}: `helm rollback` needs a release and REVISION")
 
 
 def check_versions():
@@ -224,6 +232,7 @@ def run(*command, stdin=None, cwd=None):
 
 def main():
     check_versions()
+    check_rollbacks()
     check_line_endings()
     check_rehearsal()
     check_compose()
