@@ -8,6 +8,9 @@ use Illuminate\Queue\BeanstalkdQueue;
 use Illuminate\Queue\Connectors\BeanstalkdConnector;
 use Illuminate\Queue\QueueManager;
 use ReflectionProperty;
+use Trellis\Beanstalk\PheanstalkSocket;
+use Trellis\Beanstalk\Session;
+use Trellis\Check\ConnectionCheck;
 use Trellis\Limits;
 
 /** Takes the place of Laravel's connector for the driver `beanstalkd`. */
@@ -37,7 +40,11 @@ final class Connector extends BeanstalkdConnector
             return parent::connect($config);
         }
         return new TrellisQueue(
-            $this->pheanstalk($config),
+            PheanstalkSocket::client(
+                $config['host'],
+                (int) ($config['port'] ?? ConnectionCheck::DEFAULT_PORT),
+                (int) ($config['timeout'] ?? Session::DEFAULT_TIMEOUT_SECONDS),
+            ),
             $config['queue'],
             Limits::number('retry_after', (int) ($config['retry_after'] ?? self::DEFAULT_RETRY_AFTER)),
             $config['block_for'] ?? 0,

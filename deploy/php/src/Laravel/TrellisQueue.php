@@ -4,11 +4,11 @@ declare(strict_types=1);
 
 namespace Trellis\Laravel;
 
-use Closure;
 use Illuminate\Queue\BeanstalkdQueue;
 use Pheanstalk\Exception\ServerInternalErrorException;
 use Trellis\Limits;
 use Trellis\Log;
+use Trellis\Signals;
 
 /**
  * Laravel's beanstalkd queue, except that no dispatch leaves its connection out of step, and that an unavailable
@@ -37,31 +37,21 @@ final class TrellisQueue extends BeanstalkdQueue
         return new TrellisJob($this->container, $this->pheanstalk, $reserved, $this->connectionName, $job->getQueue());
     }
 
+    /** @param array<string, mixed> $options */
+    public function pushRaw(mixed $payload, mixed $queue = null, array $options = []): mixed
+    {
+        return Signals::deferDuring(fn () => parent::pushRaw($payload, $queue, $options));
+    }
+
     protected function secondsUntil(mixed $delay): int
     {
         return Limits::delay((int) parent::secondsUntil($delay));
     }
 
+    /** A signal handler that dispatched between this `use` and its `put` would send the job to its own queue. */
     protected function enqueueUsing(mixed $job, mixed $payload, mixed $queue, mixed $delay, mixed $callback): mixed
     {
-        $put = fn (mixed ...$arguments) => self::holdTimeout(fn () => $callback(...$arguments));
+        $put = fn (mixed ...$arguments) => Signals::deferDuring(fn () => $callback(...$arguments));
         return parent::enqueueUsing($job, $payload, $queue, $delay, $put);
-    }
-
-    /** Laravel handles a timeout with commands on this connection, so it must wait for the reply to a dispatch. */
-    private static function holdTimeout(Closure $put): mixed
-    {
-        if (!function_exists('pcntl_sigprocmask')) {
-            return $put();
-        }
-        $blocked = [];
-        pcntl_sigprocmask(SIG_BLOCK, [SIGALRM], $blocked);
-        try {
-            return $put();
-        } finally {
-            if (!in_array(SIGALRM, $blocked, true)) {
-                pcntl_sigprocmask(SIG_UNBLOCK, [SIGALRM]);
-            }
-        }
     }
 }

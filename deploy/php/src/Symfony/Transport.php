@@ -11,10 +11,14 @@ use Symfony\Component\Messenger\Bridge\Beanstalkd\Transport\Connection;
 use Symfony\Component\Messenger\Envelope;
 use Symfony\Component\Messenger\Stamp\DelayStamp;
 use Symfony\Component\Messenger\Transport\Serialization\SerializerInterface;
+use Trellis\Beanstalk\PheanstalkSocket;
 use Trellis\Check\ConnectionCheck;
 use Trellis\Limits;
 
-/** Messenger's beanstalkd transport, except that it checks the numbers of a `put`, and can release a job. */
+/**
+ * Messenger's beanstalkd transport, except that it has the package's socket, checks the numbers of a `put`, and can
+ * release a job.
+ */
 final class Transport extends BeanstalkdTransport
 {
     private readonly Pheanstalk $pheanstalk;
@@ -26,7 +30,7 @@ final class Transport extends BeanstalkdTransport
         // A connection does not expose its client, so this one only parses the settings. It does not connect.
         $config = Connection::fromDsn($dsn, $options)->getConfiguration();
         $port = parse_url($dsn, PHP_URL_PORT) ?? ConnectionCheck::DEFAULT_PORT;
-        $this->pheanstalk = Pheanstalk::create(parse_url($dsn, PHP_URL_HOST), $port);
+        $this->pheanstalk = PheanstalkSocket::client(parse_url($dsn, PHP_URL_HOST), $port);
         $this->timeToRun = Limits::number('ttr', (int) $config['ttr']);
         parent::__construct(new Connection($config, $this->pheanstalk), $serializer);
     }
