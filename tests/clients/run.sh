@@ -7,7 +7,7 @@ cd "$(dirname "$0")/../.."
 here=$PWD/tests/clients
 cache=$BUILD_CACHE/clients
 : "${ADDR:?set ADDR to host:port of a server}"
-export ADDR PUT_ADDR="${PUT_ADDR:-$ADDR}"
+export ADDR PUT_ADDR="${PUT_ADDR:-$ADDR}" PYTHONDONTWRITEBYTECODE=1
 [ "${CURRENT_PHP:-}" != true ] || PATH=$BUILD_CACHE/frameworks/bin:$PATH
 # A name of its own for each run: servers keep their tubes.
 export TUBE="${TUBE:-clients-${1:-none}-$$}"
@@ -42,6 +42,23 @@ case ${1:-} in
     symfony-producer) exec php "$here/php/symfony.php" produce ;;
     greenstalk-worker) exec "$cache/python/bin/python" "$here/python/application/main.py" work ;;
     greenstalk-producer) exec "$cache/python/bin/python" "$here/python/application/main.py" produce ;;
+    ahead-worker) exec "$cache/python/bin/python" "$here/python/application/main.py" work-ahead ;;
+    idle-worker) exec "$cache/python/bin/python" "$here/python/application/main.py" idle ;;
+    http-worker | http-producer) exec "$BUILD_CACHE/sqs/bin/python" "$here/python/application/over_http.py" "${1#*-}" ;;
+    boto3-worker | boto3-producer)
+        # An SDK falls back to AWS's endpoints and to the instance metadata service, so it must reach nothing but loopback.
+        [ "$(ip -oneline link | wc -l)" = 1 ] || { echo "$1 needs a network namespace that has only loopback" >&2; exit 64; }
+        exec env -i ADDR="$ADDR" TUBE="$TUBE" JOB_SECONDS="${JOB_SECONDS:-0}" PUT_INTERVAL_MS="${PUT_INTERVAL_MS:-}" \
+            AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_EC2_METADATA_DISABLED=true AWS_CONFIG_FILE=/dev/null \
+            AWS_SHARED_CREDENTIALS_FILE=/dev/null BOTO_CONFIG=/dev/null \
+            "$BUILD_CACHE/sqs/bin/python" -B "$here/python/application/over_sqs.py" "${1#*-}"
+        ;;
+    adf-worker | adf-producer) exec "$cache/python/bin/python" "$here/python/application/over_adf.py" "${1#*-}" ;;
+    websocket-worker) exec "$cache/python/bin/python" "$here/python/application/over_websocket.py" docs/guides/workers.md ;;
+    trellis-worker)
+        # shellcheck disable=SC2016 # the worker's shell expands this
+        exec "${TRELLIS:?set TRELLIS to the binary}" worker --api "$ADDR" --queue "$TUBE" --exec 'echo "run $(cut -d \" -f 4)"'
+        ;;
     beaneater-worker) exec ruby "$here/ruby/worker.rb" ;;
     go-beanstalk-worker) exec "$cache/go/worker" ;;
     *) echo "usage: ADDR=host:port run.sh PROGRAM; tests/clients/README.md lists the programs" >&2; exit 64 ;;

@@ -11,7 +11,11 @@ function produce(callable $connect): void
             echo "sending $key\n";
             $put($key);
             echo "put $key\n";
-        } catch (Exception) {
+        } catch (Exception $error) {
+            // Symfony wraps the exceptions of Pheanstalk.
+            if (($error->getPrevious() ?? $error) instanceof Pheanstalk\Exception\ServerException) {
+                echo "error {$error->getMessage()}\n";
+            }
             echo "put-failed $key\n";
             $put = null;
         }

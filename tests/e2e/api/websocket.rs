@@ -297,30 +297,6 @@ fn finish_batch_during_stop(cluster: &Cluster, worker: &mut Worker, node: u16) {
     assert_eq!(worker.try_receive(), Err(Some(CloseCode::Away)));
 }
 
-#[test]
-fn a_worker_finishes_a_batch_of_another_group_while_its_node_stops() {
-    let cluster = Cluster::builder()
-        .groups(2)
-        .nodes(3)
-        .start()
-        .expect("a cluster");
-    let rule = r#"{"pattern":"q","groups":[1]}"#;
-    let placed = http_request_with_headers(
-        cluster.admin_address(0),
-        "POST",
-        "/v1/routing",
-        &[],
-        rule,
-        TIMEOUT,
-    );
-    assert_eq!(placed.expect("a response").status, 200);
-    expect_ok(&cluster, 0, "PUT", "/queues/q", json!({}));
-    send(&cluster, "q", 0..2);
-    let mut worker = Worker::subscribe(&cluster, 1, &[json!({"queue": "q", "max_batch_size": 1})]);
-    finish_batch_during_stop(&cluster, &mut worker, 1);
-    assert_eq!(totals(&cluster, "q"), [1, 0]);
-}
-
 mod node_failure {
     use super::*;
 

@@ -30,6 +30,9 @@ func main() {
 }
 
 func check(err error) {
+	if errors.Is(err, beanstalk.ErrInternal) || errors.Is(err, beanstalk.ErrNotFound) {
+		fmt.Printf("error %s\n", err)
+	}
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,163 +1,203 @@
-//! Runs the workers and producers of `tests/clients`, and restarts workers that exit, as a
-//! supervisor would.
+//! Runs the workers and producers of `tests/clients`, records what they print, and restarts those
+//! that exit, as a supervisor would.
 
 use std::{
     fs::{self, File},
-    io::Write as _,
+    io::{BufRead as _, BufReader},
     net::SocketAddr,
-    path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use tempfile::TempDir;
 use trellis_testkit::{
-    process::{KillOnDrop, temporary_dir},
-    repository_path, wait_until,
+    poll_until,
+    process::{KillOnDrop, clean_command, temporary_dir, trellis_binary},
+    repository_path, stats, wait_until,
 };
 
-use super::report::{Counts, Report};
+use super::{
+    application::{Application, Load},
+    report::{Counts, Report},
+};
 
-/// The percentage of their time for which the workers are busy.
-const LOAD_PERCENT: u64 = 60;
+/// How long the workers may take to finish all jobs after the producers have stopped.
+const FINISH_MAX: Duration = Duration::from_secs(45);
 
-#[derive(Clone, Copy)]
-pub(super) struct Load {
-    /// For each application.
-    pub(super) workers: usize,
-    pub(super) job_seconds: u64,
-    /// Whether to use the frameworks of `install.sh frameworks` instead of the system's.
-    pub(super) uses_current_php: bool,
-    /// The programs' niceness. If dozens of interpreters start with the nodes' priority on two
-    /// cores, the nodes miss their heartbeats and lose their leader.
-    pub(super) niceness: u8,
+/// A line that a program has printed, or `exit`.
+#[derive(Clone)]
+pub(super) struct Line {
+    pub(super) at: Instant,
+    /// The index of the application's producer that printed it, or `None` for a worker.
+    pub(super) producer: Option<usize>,
+    pub(super) text: String,
 }
 
-/// Workers and their producers. Each application has its own tube.
-pub(super) struct Application {
-    pub(super) name: &'static str,
-    worker: &'static str,
-    producer: &'static str,
-    /// Laravel's `block_for`.
-    block_for: &'static str,
-    /// Whether the worker reconnects and repeats a command that has failed.
-    pub(super) repeats_commands: bool,
-}
-
-const fn application(
-    name: &'static str,
-    worker: &'static str,
-    producer: &'static str,
-) -> Application {
-    Application {
-        name,
-        worker,
-        producer,
-        block_for: "0",
-        repeats_commands: true,
+impl Line {
+    /// Returns the first word and the rest.
+    pub(super) fn event(&self) -> (&str, &str) {
+        self.text.split_once(' ').unwrap_or((&self.text, ""))
     }
 }
 
-/// Pheanstalk repeats a command only up to version 4.
-const LARAVEL: Application = Application {
-    repeats_commands: false,
-    ..application("laravel", "laravel-worker", "laravel-producer")
-};
+/// The lines of one application.
+#[derive(Clone, Default)]
+struct Output(Arc<Mutex<Vec<Line>>>);
 
-pub(super) const APPLICATIONS: [Application; 6] = [
-    LARAVEL,
-    Application {
-        name: "laravel-blocking",
-        block_for: "5",
-        ..LARAVEL
-    },
-    application("symfony", "symfony-worker", "symfony-producer"),
-    application("beaneater", "beaneater-worker", "greenstalk-producer"),
-    application("greenstalk", "greenstalk-worker", "greenstalk-producer"),
-    Application {
-        repeats_commands: false,
-        ..application("go-beanstalk", "go-beanstalk-worker", "greenstalk-producer")
-    },
-];
+impl Output {
+    fn push(&self, producer: Option<usize>, text: String) {
+        let mut lines = self.0.lock().expect("no panic");
+        let at = Instant::now();
+        lines.push(Line { at, producer, text });
+    }
+
+    fn count_runs(&self) -> usize {
+        let lines = self.0.lock().expect("no panic");
+        lines.iter().filter(|line| line.event().0 == "run").count()
+    }
+}
+
+/// Keeps one program running until it is dropped.
+struct Supervisor {
+    is_stopped: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Supervisor {
+    fn start(mut command: Command, output: Output, producer: Option<usize>) -> Self {
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let must_stop = is_stopped.clone();
+        let thread = thread::spawn(move || {
+            let mut process = spawn(&mut command, output.clone(), producer);
+            while !must_stop.load(Ordering::Relaxed) {
+                thread::park_timeout(Duration::from_millis(200));
+                if process.0.try_wait().expect("a child").is_some() {
+                    output.push(producer, "exit".to_owned());
+                    process = spawn(&mut command, output.clone(), producer);
+                }
+            }
+        });
+        Self {
+            is_stopped,
+            thread: Some(thread),
+        }
+    }
+}
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+        if let Some(thread) = self.thread.take() {
+            thread.thread().unpark();
+            // A supervisor that has panicked has already printed why.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn spawn(command: &mut Command, output: Output, producer: Option<usize>) -> KillOnDrop {
+    let mut child = command.spawn().expect("sh runs");
+    let stdout = BufReader::new(child.stdout.take().expect("a pipe"));
+    thread::spawn(move || {
+        for line in stdout.split(b'\n').map_while(Result::ok) {
+            output.push(producer, String::from_utf8_lossy(&line).into_owned());
+        }
+    });
+    KillOnDrop(child)
+}
+
+struct Running {
+    application: Application,
+    output: Output,
+    producers: Vec<Supervisor>,
+    _workers: Vec<Supervisor>,
+}
 
 pub(super) struct Programs {
+    running: Vec<Running>,
     directory: TempDir,
-    stop_producers: Arc<AtomicBool>,
-    stop_workers: Arc<AtomicBool>,
-    supervisors: Vec<JoinHandle<()>>,
 }
 
 impl Programs {
-    /// Starts the workers, a long-lived producer and a connect-per-request producer for each
-    /// application.
-    pub(super) fn start(address: SocketAddr, load: Load) -> Self {
-        Self::start_each(|_| address, load)
-    }
-
-    /// Like [`Self::start`], but each application connects to the address that `address_of` returns
-    /// for its name.
-    pub(super) fn start_each(address_of: impl Fn(&str) -> SocketAddr, load: Load) -> Self {
-        let (workers, job_seconds) = (load.workers, load.job_seconds);
-        let mut programs = Self {
-            directory: temporary_dir().expect("a directory"),
-            stop_producers: Arc::default(),
-            stop_workers: Arc::default(),
-            supervisors: Vec::new(),
+    pub(super) fn start(applications: Vec<Application>, load: Load) -> Self {
+        let directory = temporary_dir().expect("a directory");
+        let errors = File::options()
+            .create(true)
+            .append(true)
+            .open(directory.path().join("errors"))
+            .expect("a file");
+        let command = |application: &Application, program: &str| {
+            let work = TempDir::new_in(&directory).expect("a directory").keep();
+            let mut command = clean_command("nice".as_ref());
+            command
+                .args(["-n", &load.niceness.to_string(), "sh"])
+                .arg(repository_path("tests/clients/run.sh"))
+                .arg(program)
+                .env("ADDR", application.address.to_string())
+                .env("TUBE", &application.name)
+                .env("WORK", work)
+                .env("TRELLIS", trellis_binary().expect("a binary"))
+                .env("CURRENT_PHP", load.uses_current_php.to_string())
+                .env(
+                    "JOB_SECONDS",
+                    application.job_time.as_secs_f64().to_string(),
+                )
+                .envs(application.variables.iter().cloned())
+                .stdin(Stdio::null())
+                .stdout(Stdio::piped())
+                .stderr(errors.try_clone().expect("a file"));
+            command
         };
-        let interval_ms = 2 * job_seconds * 1_000 * 100 / (LOAD_PERCENT * workers as u64);
-        for application in &APPLICATIONS {
-            let producers = ["once", "per-request"].map(|connect| (application.producer, connect));
-            for (program, connect) in vec![(application.worker, ""); workers]
-                .into_iter()
-                .chain(producers)
-            {
-                let work = programs
-                    .directory
-                    .path()
-                    .join(programs.supervisors.len().to_string());
-                fs::create_dir(&work).expect("a directory");
-                let mut command = Command::new("nice");
-                command
-                    .args(["-n", &load.niceness.to_string(), "sh"])
-                    .arg(repository_path("tests/clients/run.sh"))
-                    .arg(program)
-                    .env("ADDR", address_of(application.name).to_string())
-                    .env("TUBE", application.name)
-                    .env("WORK", work)
-                    .env("BLOCK_FOR", application.block_for)
-                    .env("CURRENT_PHP", load.uses_current_php.to_string())
-                    .env("CONNECT", connect)
-                    .env("JOB_SECONDS", job_seconds.to_string())
-                    .env("PUT_INTERVAL_MS", interval_ms.to_string())
-                    .stdin(Stdio::null())
-                    .stdout(append(&programs.events(application)))
-                    .stderr(append(&programs.directory.path().join("errors")));
-                let stop = match connect {
-                    "" => programs.stop_workers.clone(),
-                    _ => programs.stop_producers.clone(),
+        let start = |application: Application| {
+            let output = Output::default();
+            let workers = (0..application.workers).map(|_| {
+                let command = command(&application, application.worker);
+                Supervisor::start(command, output.clone(), None)
+            });
+            let producers = application.producers.iter().enumerate();
+            let producers = producers.map(|(index, producer)| {
+                let connect = if producer.keeps_connection {
+                    "once"
+                } else {
+                    "per-request"
                 };
-                let events = append(&programs.events(application));
-                programs
-                    .supervisors
-                    .push(thread::spawn(move || supervise(command, &events, &stop)));
+                let mut command = command(&application, producer.program);
+                command
+                    .env("TUBE", &producer.tube)
+                    .env("CONNECT", connect)
+                    .env("PUT_INTERVAL_MS", producer.interval.as_millis().to_string());
+                Supervisor::start(command, output.clone(), Some(index))
+            });
+            Running {
+                _workers: workers.collect(),
+                producers: producers.collect(),
+                application,
+                output,
             }
+        };
+        Self {
+            running: applications.into_iter().map(start).collect(),
+            directory,
         }
-        programs
     }
 
-    fn events(&self, application: &Application) -> PathBuf {
-        self.directory.path().join(application.name)
+    /// Returns each application with the lines that it has printed so far.
+    pub(super) fn outputs(&self) -> impl Iterator<Item = (&Application, Vec<Line>)> {
+        self.running.iter().map(|running| {
+            let lines = running.output.0.lock().expect("no panic").clone();
+            (&running.application, lines)
+        })
     }
 
     pub(super) fn report(&self) -> Report {
-        let counts = APPLICATIONS.iter().map(|application| {
-            let events = fs::read_to_string(self.events(application)).expect("the events");
-            (application.name, Counts::parse(&events))
+        let counts = self.outputs().map(|(application, lines)| {
+            let counts = Counts::parse(lines.iter().map(|line| line.text.as_str()));
+            (application.name.clone(), counts)
         });
         Report(counts.collect())
     }
@@ -167,56 +207,48 @@ impl Programs {
         fs::read_to_string(self.directory.path().join("errors")).unwrap_or_default()
     }
 
-    /// Waits until each application has started `count` more jobs.
+    /// Waits until each application that has producers has started `count` more jobs.
     pub(super) fn wait_for_runs(&self, count: usize) {
-        for (name, before) in self.report().0 {
-            wait_until(&format!("jobs of {name}"), || {
-                let is_done = self.report().0[name].runs.len() >= before.runs.len() + count;
+        let targets: Vec<_> = self
+            .running
+            .iter()
+            .filter(|running| !running.producers.is_empty())
+            .map(|running| (running, running.output.count_runs() + count))
+            .collect();
+        for (running, target) in targets {
+            wait_until(&format!("jobs of {}", running.application.name), || {
+                let is_done = running.output.count_runs() >= target;
                 is_done.then_some(()).ok_or_else(|| self.errors())
             });
         }
     }
 
-    pub(super) fn stop_producers(&self) {
-        self.stop_producers.store(true, Ordering::Relaxed);
-        let producers = 2 * APPLICATIONS.len();
-        wait_until("the producers to stop", || {
-            let stopped = self
-                .supervisors
-                .iter()
-                .filter(|supervisor| supervisor.is_finished())
-                .count();
-            (stopped >= producers).then_some(()).ok_or(stopped)
-        });
-    }
-}
-
-impl Drop for Programs {
-    fn drop(&mut self) {
-        self.stop_producers.store(true, Ordering::Relaxed);
-        self.stop_workers.store(true, Ordering::Relaxed);
-        for supervisor in self.supervisors.drain(..) {
-            // A supervisor that has panicked has already printed why.
-            let _ = supervisor.join();
+    /// Kills the producers of the applications that `is_selected` accepts.
+    pub(super) fn stop_producers(&mut self, is_selected: impl Fn(&Application) -> bool) {
+        for running in &mut self.running {
+            if is_selected(&running.application) {
+                running.producers.clear();
+            }
         }
     }
-}
 
-fn append(path: &Path) -> File {
-    File::options()
-        .create(true)
-        .append(true)
-        .open(path)
-        .expect("a file")
-}
-
-fn supervise(mut command: Command, mut events: &File, stop: &AtomicBool) {
-    let mut process = KillOnDrop(command.spawn().expect("sh runs"));
-    while !stop.load(Ordering::Relaxed) {
-        thread::sleep(Duration::from_millis(200));
-        if process.0.try_wait().expect("a child").is_some() {
-            events.write_all(b"exit\n").expect("a file");
-            process = KillOnDrop(command.spawn().expect("sh runs"));
-        }
+    /// Stops all producers, and lets the workers finish the jobs of the cluster at `address`.
+    /// Returns how many are left after [`FINISH_MAX`].
+    pub(super) fn finish_jobs(&mut self, address: SocketAddr) -> u64 {
+        self.stop_producers(|_| true);
+        let check = || {
+            let stats = wait_until("statistics", || stats(address));
+            let count = |state| {
+                stats[&format!("current-jobs-{state}")]
+                    .parse::<u64>()
+                    .expect("a number")
+            };
+            let states = ["ready", "reserved", "delayed", "buried"];
+            match states.map(count).iter().sum() {
+                0 => Ok(0),
+                left => Err(left),
+            }
+        };
+        poll_until(FINISH_MAX, Duration::from_millis(200), check).unwrap_or_else(|left| left)
     }
 }

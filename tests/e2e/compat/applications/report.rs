@@ -7,7 +7,7 @@ use std::{
 
 /// The counts by application.
 #[derive(Default)]
-pub(super) struct Report(pub(super) BTreeMap<&'static str, Counts>);
+pub(super) struct Report(pub(super) BTreeMap<String, Counts>);
 
 #[derive(Default)]
 pub(super) struct Counts {
@@ -33,9 +33,9 @@ impl Report {
 }
 
 impl Counts {
-    pub(super) fn parse(events: &str) -> Self {
+    pub(super) fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> Self {
         let mut counts = Self::default();
-        for line in events.lines() {
+        for line in lines {
             let (event, key) = line.split_once(' ').unwrap_or((line, ""));
             match event {
                 "sending" => drop(counts.sent.insert(key.to_owned())),
@@ -114,7 +114,10 @@ impl fmt::Display for Report {
             "",
             COLUMNS.map(|name| format!("{name:>14}")).concat()
         )?;
-        let rows = self.0.iter().map(|(name, counts)| (*name, counts.row()));
+        let rows = self
+            .0
+            .iter()
+            .map(|(name, counts)| (name.as_str(), counts.row()));
         for (name, row) in rows.chain([("total", total)]) {
             writeln!(
                 f,
@@ -130,8 +133,8 @@ impl fmt::Display for Report {
 fn a_put_that_is_sent_or_acknowledged_later_is_not_in_transit() {
     let before = "sending early\nput early\nsending unanswered\nsending slow\n";
     let after = "put-failed unanswered\nput slow\nsending late\nput-failed late\n";
-    let earlier = Counts::parse(before);
-    let counts = Counts::parse(&format!("{before}{after}"));
+    let earlier = Counts::parse(before.lines());
+    let counts = Counts::parse(before.lines().chain(after.lines()));
     assert!(counts.may_have_existed("early", &earlier));
     assert!(counts.may_have_existed("unanswered", &earlier));
     assert!(!counts.may_have_existed("slow", &earlier));
