@@ -23,16 +23,17 @@ use crate::{SessionReply, SessionRequest, TubeRefChange};
 impl Router {
     /// Applies a new routing table, moving tube references and blocked reserves to the new owners.
     pub(crate) fn update_table(&mut self, table: Arc<RoutingTable>) {
-        let old_groups = self.reserve_groups();
         let old = std::mem::replace(&mut self.table, table);
         // A session that is opened below receives all its references on opening, and must not
         // receive them twice.
         let already_open: BTreeSet<GroupId> = self.sessions.keys().copied().collect();
+        let mut has_moved = false;
         for (tube, is_watch) in self.tube_references() {
             let (old_owner, new_owner) = (old.owner(&tube), self.table.owner(&tube));
             if old_owner == new_owner {
                 continue;
             }
+            has_moved = true;
             let tube_ref = |is_add| TubeRefChange {
                 tube: tube.clone(),
                 is_watch,
@@ -45,8 +46,8 @@ impl Router {
                 self.open(new_owner);
             }
         }
-        // A reserve that waits in one group keeps its place there, unless it needs another.
-        if old_groups.len() > 1 || old_groups != self.reserve_groups() {
+        // Even if the reserve stays in its group, the references must not wait behind it.
+        if has_moved {
             self.reroute_reserve();
         }
         for slot in &mut self.slots {

@@ -363,6 +363,10 @@ impl Router {
                 break;
             }
         }
+        // Nothing is known of a group that the router no longer tries to reach.
+        self.unavailable_since.retain(|group, _| {
+            self.sessions.contains_key(group) || self.reopen_at.contains_key(group)
+        });
         if self.input_ended && self.slots.is_empty() {
             self.close(CloseReason::HalfClosed);
         }

@@ -46,6 +46,11 @@ impl Router {
             }
             Plan::Send(group, request) => {
                 let slot = &self.slots[index];
+                // The group need not respond before the deadline, so an earlier failure would
+                // otherwise count until then.
+                if slot.sent_at.is_none() && slot.request.properties().may_block() {
+                    self.unavailable_since.remove(&group);
+                }
                 let is_futile = self.down_groups.contains(&group)
                     && slot.is_due(now)
                     && !self.names_held_job(&slot.request);

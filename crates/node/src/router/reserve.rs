@@ -190,10 +190,14 @@ impl Router {
         availability: Option<JobAvailability>,
         now: Instant,
     ) {
+        let is_replaced = self.pending_polls.contains_key(&group);
         let Some(RouteState::Reserving(reserve)) = self.first_state() else {
             return;
         };
-        if number <= reserve.outdated_poll || (is_notification && !reserve.is_waiting()) {
+        if is_replaced
+            || number <= reserve.outdated_poll
+            || (is_notification && !reserve.is_waiting())
+        {
             return;
         }
         reserve.set_result(group, availability);

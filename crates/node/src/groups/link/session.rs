@@ -8,6 +8,7 @@ use std::{
     future::pending,
     net::IpAddr,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use tokio::task::AbortHandle;
@@ -22,6 +23,10 @@ use crate::{
     router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability},
     session::{Phase, SessionKind},
 };
+
+/// How long a draining node holds a long poll. It would otherwise respond at once, and a router of
+/// release 0.7.0 polls again without a pause.
+const DRAINING_POLL_DELAY: Duration = Duration::from_millis(250);
 
 pub(crate) struct GroupSession {
     session: Session,
@@ -137,6 +142,10 @@ async fn poll(
     long_poll: bool,
 ) -> Option<JobAvailability> {
     let timestamp = if long_poll {
+        let is_draining = data_plane.0.drain.borrow().is_some();
+        if is_draining {
+            tokio::time::sleep(DRAINING_POLL_DELAY).await;
+        }
         let notifier = &data_plane.0.sharding.notifier;
         tokio::select! {
             biased;

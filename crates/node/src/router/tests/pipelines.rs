@@ -217,6 +217,7 @@ impl Scenario {
         let replies = self.fixture.take_replies(producer);
         println!("another client hears {replies:?}");
         self.add_job(&replies[1], tube, priority, "ready");
+        self.first_since = self.fixture.now();
     }
 
     fn add_job(&mut self, reply: &str, tube: TubeName, priority: Priority, state: &'static str) {
@@ -254,6 +255,7 @@ impl Scenario {
             end: start + Duration::from_millis(ms),
         });
         self.is_fault_active = true;
+        self.has_failed_reserve = false;
         match kind {
             Drain => self.fixture.drain_relay(),
             Stall | Freeze => self.fixture.remote_is_stalled = true,
@@ -331,6 +333,34 @@ impl Scenario {
         fault.is_some_and(|fault| fault.kind == FaultKind::Drain) && self.holds_remote_job()
     }
 
+    fn needs_remote(&self, command: &Request) -> bool {
+        let is_remote = |tube: &TubeName| self.owners[tube.as_str()] == REMOTE;
+        match command {
+            Request::Put { .. } | Request::Kick { .. } => is_remote(&self.model.used),
+            Request::Reserve | Request::ReserveWithTimeout(_) => {
+                self.model.watched.iter().any(is_remote) || self.holds_remote_job()
+            }
+            Request::Delete(job)
+            | Request::Release { job, .. }
+            | Request::Bury { job, .. }
+            | Request::Touch(job)
+            | Request::KickJob(job)
+            | Request::ReserveJob(job)
+            | Request::Peek(job) => job.group() == REMOTE,
+            _ => *command == Request::ListTubes,
+        }
+    }
+
+    /// Whether a reserve has waited for its timeout, or for `limit`. Other commands need not wait.
+    fn has_waited(&self, command: &Request, limit: Duration) -> bool {
+        let timeout = match command {
+            Request::Reserve => Duration::MAX,
+            Request::ReserveWithTimeout(Seconds(timeout)) => Duration::from_secs((*timeout).into()),
+            _ => Duration::ZERO,
+        };
+        self.fixture.now() - self.reserve_since >= timeout.min(limit)
+    }
+
     /// Fails if the first unanswered command is late.
     fn check_wait(&self) {
         let now = self.fixture.now();
@@ -347,7 +377,9 @@ impl Scenario {
             assert!(waited <= DRAIN_REPLY_MAX, "{command:?} holds up a drain");
         }
         let due_at = match command {
-            Request::Reserve if fault.is_some() || self.model.next_job(|_| true).is_none() => {
+            Request::Reserve
+                if self.is_disturbed_since(now) || self.model.next_job(|_| true).is_none() =>
+            {
                 return;
             }
             Request::ReserveWithTimeout(Seconds(timeout)) => {
@@ -363,6 +395,7 @@ impl Scenario {
                     _ => recovered_at,
                 }
             }
+            Some(fault) if *command == Request::Reserve => due_at.max(fault.end + RECOVERY),
             // A draining node withholds the reply for up to a second.
             Some(_) if self.is_refused() => due_at + Duration::from_secs(1),
             _ => due_at,
@@ -397,7 +430,8 @@ impl Scenario {
             assert!(fault.kind != FaultKind::Drain, "the group is available");
             assert!(fault.start + COMMIT_TIMEOUT <= fault.end.min(self.fixture.now()));
             assert_eq!(reply == "Draining", matches!(command, Request::Put { .. }));
-            assert_ne!(*command, Request::Reserve);
+            assert!(self.needs_remote(command), "{command:?}");
+            assert!(self.has_waited(command, Duration::MAX), "{command:?}");
             self.has_failed_reserve |= matches!(command, Request::ReserveWithTimeout(_));
             return;
         }
@@ -428,7 +462,13 @@ impl Scenario {
         if let Some(job) = reply.strip_prefix("reserved ") {
             let job = JobId(job.parse().expect("a number"));
             // A group that is unavailable does not hold up the jobs of the other.
-            let may_skip_remote = self.is_disturbed_since(self.first_since);
+            let may_skip_remote =
+                self.fault_since(self.first_since)
+                    .is_some_and(|fault| match fault.kind {
+                        FaultKind::Move => false,
+                        FaultKind::Stall => fault.end - fault.start >= Duration::from_secs(1),
+                        FaultKind::Drain | FaultKind::Freeze | FaultKind::Outage => true,
+                    });
             assert!(
                 Some(job) == best || (may_skip_remote && Some(job) == best_at_home),
                 "{best:?}"
@@ -444,13 +484,10 @@ impl Scenario {
         let is_run_of_polls = *command == POLL && self.unanswered.front() == Some(&POLL);
         if self.is_refused() || (is_run_of_polls && self.fixture.relay_is_draining) {
             assert_eq!(best_at_home, None);
-        } else if let Request::ReserveWithTimeout(Seconds(timeout)) = command {
+            assert!(self.has_waited(command, Duration::from_secs(1)));
+        } else {
             assert_eq!(best, None);
-            let waited = self.fixture.now() - self.reserve_since;
-            assert!(
-                waited >= Duration::from_secs((*timeout).into()),
-                "after {waited:?}"
-            );
+            assert!(self.has_waited(command, Duration::MAX));
         }
     }
 
@@ -460,20 +497,18 @@ impl Scenario {
         let fault = self
             .fault_since(self.fixture.now())
             .expect("a close needs a fault");
-        let has_remote_write = match self.unanswered.front() {
-            Some(Request::Put { .. } | Request::Kick { .. }) => {
-                self.owners[self.model.used.as_str()] == REMOTE
-            }
-            Some(
-                Request::Delete(job)
-                | Request::Release { job, .. }
-                | Request::Bury { job, .. }
-                | Request::Touch(job)
-                | Request::KickJob(job)
-                | Request::ReserveJob(job),
-            ) => job.group() == REMOTE,
-            _ => false,
+        let is_write = |command: &Request| {
+            !matches!(
+                command,
+                Request::Reserve
+                    | Request::ReserveWithTimeout(_)
+                    | Request::Peek(_)
+                    | Request::ListTubes
+            )
         };
+        let first = self.unanswered.front();
+        let has_remote_write =
+            first.is_some_and(|first| is_write(first) && self.needs_remote(first));
         let is_link_lost = match fault.kind {
             FaultKind::Freeze | FaultKind::Outage => true,
             FaultKind::Drain => fault.end > fault.start + Duration::from_secs(29),
@@ -482,9 +517,13 @@ impl Scenario {
         let has_lost_work = is_link_lost && (self.holds_remote_job() || has_remote_write);
         let returns_job = fault.kind == FaultKind::Stall && self.has_failed_reserve;
         assert!(has_lost_work || returns_job);
+        assert_eq!(self.fixture.jobs().1, 0, "a job is still reserved");
+        if !has_remote_write {
+            self.compare_job_count();
+        }
     }
 
-    fn compare_jobs(&self) {
+    fn compare_job_count(&self) {
         let machines = self
             .fixture
             .groups
@@ -492,6 +531,10 @@ impl Scenario {
             .map(|group| group.machine.server());
         let stored = machines.map(|it| it.ready + it.reserved + it.delayed + it.buried);
         assert_eq!(stored.sum::<u64>(), self.model.jobs.len() as u64);
+    }
+
+    fn compare_jobs(&self) {
+        self.compare_job_count();
         for (id, job) in &self.model.jobs {
             let machine = &self.fixture.groups[&id.group()].machine;
             let view = machine.job(*id, machine.now()).expect("the job exists");

@@ -1,12 +1,12 @@
 //! Tests that a reserve ends on time, and that only an unavailable group causes an error.
 
-use trellis_types::Seconds;
+use trellis_types::{Priority, Seconds};
 use trellis_wire::beanstalk::Request;
 
-use super::{REMOTE, ShardedFixture, watch_only};
+use super::{HOME, REMOTE, ShardedFixture, watch_only};
 use crate::{
     SessionReply,
-    router::GroupEvent,
+    router::{GroupEvent, JobAvailability},
     session::tests::{put, tube},
 };
 
@@ -151,4 +151,63 @@ fn list_tubes_asks_another_node_if_the_relay_drains() {
     fixture.send(client, [Request::ListTubes]);
     fixture.pass(500);
     assert_eq!(fixture.take_replies(client), ["default,away"]);
+}
+
+#[test]
+fn a_notification_that_crosses_the_next_poll_does_not_end_the_polls_of_its_group() {
+    let (mut fixture, worker) = worker_of(TWO_GROUPS, 0);
+    fixture.send(worker, [reserve_for(7)]);
+    let long_poll = fixture.clients[worker].router.last_poll_number;
+    fixture.remote_is_stalled = true;
+    fixture.pass(6_200);
+
+    let offer = JobAvailability {
+        ready: Some((Priority(0), 0)),
+        ..JobAvailability::default()
+    };
+    let now = fixture.now();
+    let router = &mut fixture.clients[worker].router;
+    router.on_group_event(REMOTE, GroupEvent::PollResult(long_poll, Some(offer)), now);
+    fixture.run_until_idle();
+    fixture.remote_is_stalled = false;
+    fixture.pass(800);
+    assert_eq!(fixture.take_replies(worker), ["TimedOut"]);
+}
+
+#[test]
+fn an_earlier_error_of_a_group_does_not_fail_a_later_reserve() {
+    let (mut fixture, worker) = worker_of(ONE_GROUP, 0);
+    fixture.remote_is_stalled = true;
+    fixture.send(worker, [reserve_for(0)]);
+    // The group had no majority, and replies with an error.
+    let error = GroupEvent::Replies(vec![SessionReply::InternalError], 0);
+    *fixture.clients[worker].sessions[&REMOTE].events.lock() = vec![error];
+    fixture.remote_is_stalled = false;
+    fixture.pass(100);
+    assert_eq!(fixture.take_replies(worker), ["InternalError"]);
+
+    fixture.send(worker, [reserve_for(6)]);
+    fixture.pass(6_000);
+    assert_eq!(fixture.take_replies(worker), ["TimedOut"]);
+}
+
+#[test]
+fn a_reserve_waits_for_the_poll_of_a_group_whose_session_ended_long_ago() {
+    let mut fixture = ShardedFixture::new();
+    fixture.set_rules(&[("default", REMOTE)]);
+    let client = fixture.connect();
+    fixture.send(client, [put("older"), Request::Watch(tube("here"))]);
+    fixture.break_session(client, REMOTE);
+    fixture.pass(2_000);
+    fixture.send(client, [Request::Use(tube("here")), put("newer")]);
+
+    fixture.remote_is_stalled = true;
+    fixture.send(client, [reserve_for(0), reserve_for(0)]);
+    fixture.remote_is_stalled = false;
+    fixture.run_until_idle();
+    let groups = fixture.clients[client]
+        .reserved_jobs
+        .iter()
+        .map(|job| job.group());
+    assert_eq!(groups.collect::<Vec<_>>(), [REMOTE, HOME]);
 }
