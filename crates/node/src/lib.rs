@@ -52,7 +52,8 @@ pub use body_pool::{BodyPool, BodyRefusal, MemoryProbe, PutTarget};
 pub use boot::{BootParts, boot, boot_with};
 pub use clock::{ClockReading, ClusterClock};
 pub use data_plane::{
-    DataPlane, DataPlaneParts, DrainGuard, LeaderCommandError, ProxyStatus, SubmitError,
+    DataPlane, DataPlaneParts, DrainGuard, LeaderCommandError, OpenRequest, ProxyStatus,
+    SubmitError,
 };
 pub use environment::{Environment, WallClock};
 pub use groups::{

@@ -187,6 +187,14 @@ impl SessionRequest {
         }
     }
 
+    /// Whether this is a pull that leases messages, and whose retry would not receive them.
+    pub(crate) fn is_unrepeatable_pull(&self) -> bool {
+        let Self::Command(command) = self else {
+            return false;
+        };
+        matches!(&**command, Command::Pull(pull) if pull.lease && pull.idempotency_key.is_none())
+    }
+
     /// Separates a numbered request into its tag and the request itself.
     pub(crate) fn untag(self) -> (Option<Box<WriteTag>>, Self) {
         match self {

@@ -37,8 +37,8 @@ use trellis_wire::adf::Encoding;
 use crate::api::{
     admission::{Admission, admit, refuse_unread},
     port::ApiPort,
-    router::close_dismissed,
     settings::ApiSettings,
+    stop::{RequestTracker, track_request},
 };
 pub use state::AdfSettings;
 use state::AdfState;
@@ -51,8 +51,11 @@ impl ApiPort {
         settings: ApiSettings,
         adf: AdfSettings,
     ) -> io::Result<()> {
-        let close_dismissed =
-            middleware::map_response_with_state(Arc::clone(&node), close_dismissed);
+        // Adf's actions also take GET.
+        let tracker = RequestTracker {
+            node: Arc::clone(&node),
+            is_read: |_| false,
+        };
         let local = QueueService::new(node, Arc::clone(&settings.push), None, settings.capacity)
             .local()
             .clone();
@@ -64,7 +67,7 @@ impl ApiPort {
             waiting_ids: Arc::default(),
             last_sweep: Arc::default(),
         };
-        let routes = routes(adf).layer(close_dismissed);
+        let routes = routes(adf).layer(middleware::from_fn_with_state(tracker, track_request));
         self.serve(routes, settings.capacity.connections, settings.access)
             .await
     }

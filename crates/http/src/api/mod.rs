@@ -6,5 +6,6 @@ mod read_budget;
 pub(crate) mod router;
 pub(crate) mod settings;
 mod sqs;
+pub(crate) mod stop;
 pub(crate) mod streams;
 mod worker;

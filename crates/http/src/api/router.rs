@@ -6,7 +6,7 @@ use axum::{
     Extension, Router,
     body::Body,
     extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
+    http::{HeaderMap, HeaderValue, Uri, header},
     middleware::{self, Next},
     response::Response,
     routing::{MethodFilter, get, on, post},
@@ -22,7 +22,9 @@ use trellis_sqs::Frontend;
 use super::{
     admission::{Admission, admit, refuse, refuse_unread},
     settings::ApiSettings,
-    sqs, worker,
+    sqs,
+    stop::{RequestTracker, track_request},
+    worker,
 };
 use crate::{dashboard, listener::Connection, websocket::Upgrade};
 
@@ -32,7 +34,10 @@ const ERRORS_PAGE: &str = include_str!("../../../../docs/errors/api.md");
 type ApiState = State<(QueueService, Admission)>;
 
 pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router {
-    let close_dismissed = middleware::map_response_with_state(Arc::clone(&node), close_dismissed);
+    let tracker = RequestTracker {
+        node: Arc::clone(&node),
+        is_read,
+    };
     let push = Arc::clone(&settings.push);
     let service = QueueService::new(node, push, settings.price_per_million, settings.capacity);
     let authenticator = Authenticator::new(service.local().clone(), settings.access.clone());
@@ -79,23 +84,16 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
             (admission, frontend),
             serve_sqs_first,
         )))
-        .layer(close_dismissed)
+        .layer(middleware::from_fn_with_state(tracker, track_request))
 }
 
-/// Middleware that ends a connection after this response if the node has become slow since the
-/// connection was opened.
-pub(crate) async fn close_dismissed(
-    State(node): State<Arc<OnceLock<Node>>>,
-    ConnectInfo(client): ConnectInfo<Connection>,
-    mut response: Response,
-) -> Response {
-    let is_dismissed = |node: &Node| node.data_plane().is_dismissed(client.opened_at);
-    if node.get().is_some_and(is_dismissed) && response.status() != StatusCode::SWITCHING_PROTOCOLS
-    {
-        let close = HeaderValue::from_static("close");
-        response.headers_mut().insert(header::CONNECTION, close);
-    }
-    response
+/// SQS clients post even their reads, such as the polls of an autoscaler.
+fn is_read(request: &Request) -> bool {
+    let target = request.headers().get("x-amz-target");
+    let target = target.map(HeaderValue::as_bytes).unwrap_or_default();
+    request.method().is_safe()
+        || target.starts_with(b"AmazonSQS.Get")
+        || target.starts_with(b"AmazonSQS.List")
 }
 
 type SqsState = State<(Admission, Arc<Frontend>)>;

@@ -96,6 +96,10 @@ pub(crate) struct NodeContext {
     /// When a beanstalkd client last connected, or `DataPlane::submit` was last called. A drain
     /// uses this to see whether load balancers still send clients.
     pub(crate) last_arrival: Mutex<Option<Instant>>,
+    /// When an HTTP request other than a read last began or ended.
+    pub(crate) last_request: Mutex<Option<Instant>>,
+    /// Each HTTP request that began before the node was stopping has a clone; see `OpenRequest`.
+    pub(crate) open_requests: Arc<()>,
     pub(crate) totals: Mutex<TotalsTable>,
     pub(crate) recent_pulls: Mutex<RecentPulls>,
     /// It may be locked while the state machine is.
@@ -103,7 +107,7 @@ pub(crate) struct NodeContext {
     /// The latest census that was expensive, and the time until which it is reused.
     pub(crate) large_census: Mutex<Option<(Instant, Arc<WorkerCensus>)>>,
     /// Set when the node shuts down. It then opens no further incarnation.
-    pub(crate) stopping: Mutex<bool>,
+    pub(crate) stopping: watch::Sender<bool>,
     /// The reason given to `DataPlane::block_clients`, while it applies.
     pub(crate) block_reason: watch::Sender<Option<&'static str>>,
     pub(crate) tasks: Mutex<JoinSet<()>>,
@@ -161,11 +165,13 @@ impl NodeContext {
             drain: watch::Sender::new(None),
             slow_since: watch::Sender::new(None),
             last_arrival: Mutex::new(None),
+            last_request: Mutex::new(None),
+            open_requests: Arc::new(()),
             totals: Mutex::default(),
             recent_pulls: Mutex::default(),
             refused_reports: Mutex::default(),
             large_census: Mutex::default(),
-            stopping: Mutex::new(false),
+            stopping: watch::Sender::new(false),
             block_reason: watch::Sender::new(None),
             tasks: Mutex::new(JoinSet::new()),
         }
@@ -371,7 +377,7 @@ impl NodeContext {
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
-        *self.stopping.lock()
+        *self.stopping.borrow()
     }
 }
 

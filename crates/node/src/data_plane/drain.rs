@@ -13,7 +13,8 @@ use crate::{
     drain_policy::{CHECK_INTERVAL, ClientDrain, QUIET_PERIOD},
 };
 
-/// If no client has arrived for this long, load balancers are assumed to have noticed the drain.
+/// If no beanstalkd client has arrived for this long, load balancers are assumed to have noticed
+/// the drain.
 const ARRIVAL_GAP: Duration = Duration::from_secs(1);
 
 /// Makes a drain wait until this guard is dropped. It stands for a client whose work is not visible
@@ -79,9 +80,8 @@ impl NodeContext {
         self.retain_without_jobs(&mut without_jobs);
         let mut must_wait = self.drain.receiver_count() > 0;
         self.with_sessions(|sessions| {
-            // The jobs of guards and routers can be in other groups, where this node does not see
-            // them.
-            if must_wait || without_jobs.len() < ids.len() || sessions.has_routers() {
+            // A guard can stand for a job in another group, where this node does not see it.
+            if must_wait || without_jobs.len() < ids.len() {
                 *last_job_at = now;
             }
             for id in &ids {
@@ -101,8 +101,14 @@ impl NodeContext {
     /// Whether a load balancer may still send clients here, although another node could serve them.
     fn expects_clients(&self, drain: ClientDrain) -> bool {
         let last_arrival = *self.last_arrival.lock();
+        let last_request = *self.last_request.lock();
+        // Clients that keep their connections arrive only after this node has closed them, so a gap
+        // between their requests says nothing about the load balancer.
+        let has_http_clients =
+            last_request.is_some_and(|at| drain.started_at < at + LOAD_BALANCER_DELAY);
+        let has_arrivals = last_arrival.is_some_and(|at| time::since(at) < ARRIVAL_GAP);
         !self.is_single_node()
             && time::since(drain.started_at) < LOAD_BALANCER_DELAY
-            && last_arrival.is_some_and(|at| time::since(at) < ARRIVAL_GAP)
+            && (has_http_clients || has_arrivals)
     }
 }

@@ -11,6 +11,7 @@ mod control;
 mod drain;
 mod incidents;
 mod refused_reports;
+mod requests;
 mod shares;
 mod slow;
 pub(crate) mod submit;
@@ -51,6 +52,7 @@ use crate::{
 
 pub use connect::ProxyStatus;
 pub use drain::DrainGuard;
+pub use requests::OpenRequest;
 pub use submit::SubmitError;
 
 /// A handle to the half of a node that serves clients: its sessions, its stream to the leader, and
@@ -162,10 +164,10 @@ impl DataPlane {
     ///
     /// New sessions are refused, and each existing one closes when its submitted commands have been
     /// answered. Those that remain after half of `timeout` are closed anyway. The wait ends when
-    /// the log has recorded the end of all sessions, or after `timeout`. The node then fences
-    /// itself and sends its final counters to its peers.
+    /// the log has recorded the end of all sessions and the open HTTP requests have ended, or after
+    /// `timeout`. The node then fences itself and sends its final counters to its peers.
     pub async fn close_sessions(&self, timeout: Duration) {
-        *self.0.stopping.lock() = true;
+        self.0.stopping.send_replace(true);
         let deadline = tokio::time::Instant::now() + timeout;
         let now = time::now();
         self.0
@@ -179,7 +181,8 @@ impl DataPlane {
         loop {
             let (open_sessions, batches) = self.0.with_sessions(|sessions| sessions.outstanding());
             let routed_clients = self.0.sharding.routed_clients();
-            if open_sessions == 0 && batches == 0 && routed_clients == 0 {
+            let requests = Arc::strong_count(&self.0.open_requests) - 1;
+            if open_sessions == 0 && batches == 0 && routed_clients == 0 && requests == 0 {
                 break;
             }
             let now = tokio::time::Instant::now();
@@ -192,6 +195,7 @@ impl DataPlane {
                     sessions = open_sessions,
                     batches,
                     routed = routed_clients,
+                    requests,
                     "timed out waiting for sessions to end"
                 );
                 break;

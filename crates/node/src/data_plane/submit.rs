@@ -5,12 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use trellis_consensus::time;
-use trellis_queue::{
-    Command,
-    managed::{Disposition, QueuePosition, SettleCommand, Settlement},
-};
-use trellis_types::{Seconds, Timestamp, TubeName};
+use trellis_queue::Command;
+use trellis_types::{JobId, Seconds, Timestamp, TubeName};
 
 use super::DataPlane;
 use crate::{
@@ -43,18 +39,13 @@ const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
 impl DataPlane {
     /// Executes one command in a temporary session and returns its reply.
     ///
-    /// Dropping the future cancels a blocked pull and releases any messages that were leased to it.
-    /// If the pull has an idempotency key, they stay leased, so that a retry receives them.
+    /// Dropping the future cancels a blocked pull. After that or an error, any messages that are
+    /// leased to the pull are released. If it has an idempotency key, they stay leased, so that a
+    /// retry receives them.
     pub async fn submit(&self, command: Command) -> Result<SessionReply, SubmitError> {
         let wait = match &command {
             Command::Pull(pull) => pull.wait.unwrap_or(Seconds(u32::MAX)),
             _ => Seconds(0),
-        };
-        let leased_queue = match &command {
-            Command::Pull(pull) if pull.lease && pull.idempotency_key.is_none() => {
-                Some(pull.tube.clone())
-            }
-            _ => None,
         };
         let (sender, receiver) = oneshot::channel();
         let sender = Mutex::new(Some(sender));
@@ -65,29 +56,32 @@ impl DataPlane {
             }
         }));
         let reply_queue = ReplyQueue::new(sink);
-        *self.0.last_arrival.lock() = Some(time::now());
         let id = self.0.with_sessions(|sessions| match command {
             Command::Pull(_) if sessions.refuses_clients => Err(OpenSessionError::NotServing),
             _ => sessions.open_session(SessionKind::Api, reply_queue.clone()),
         })?;
         let session = Session::new(id, reply_queue, self.0.clone());
-        session.submit(&mut vec![SessionRequest::Command(Box::new(command))]);
-        let mut guard = CancelGuard {
-            data_plane: self.clone(),
-            pending: Some((session, receiver)),
-            leased_queue,
+        let request = SessionRequest::Command(Box::new(command));
+        let mut pending = PendingReply {
+            receiver: Some(receiver),
+            releases_in: request.is_unrepeatable_pull().then(|| self.clone()),
         };
+        session.submit(&mut vec![request]);
         // The state machine times out a blocked pull, but only while there is a majority. This
         // local timeout covers the other case.
         let timeout = Duration::from_secs(wait.0.into())
             + 2 * self.0.settings.commit_timeout
             + LATE_REPLY_TIMEOUT;
-        let Some((_, receiver)) = &mut guard.pending else {
-            return Err(SubmitError::OutcomeUnknown);
-        };
-        let event = tokio::time::timeout(timeout, receiver).await;
-        guard.pending = None;
-        to_submit_result(event.ok().and_then(Result::ok))
+        let event = tokio::time::timeout(timeout, pending.receive()).await;
+        to_submit_result(event.ok().flatten())
+    }
+
+    /// Returns messages to their queue without counting a failure. Each comes with the attempt
+    /// number of a lease that no client has received or can receive. The node keeps trying until
+    /// the release commits.
+    pub fn release_leases(&self, queue: TubeName, leases: Vec<(JobId, u32)>) {
+        self.0
+            .with_sessions(|sessions| sessions.release_leases(queue, leases));
     }
 
     /// Returns the cluster time at which this node's delivery lease ends, which is shortly after
@@ -136,65 +130,38 @@ pub(crate) fn to_submit_result(event: Option<SinkEvent>) -> Result<SessionReply,
     }
 }
 
-/// Cleans up when the future of [`DataPlane::submit`] is dropped before the reply arrives.
-struct CancelGuard {
-    data_plane: DataPlane,
-    /// The session and its reply channel, until the wait for the reply has ended.
-    pending: Option<(Session, oneshot::Receiver<SinkEvent>)>,
-    /// The queue of a pull whose leased messages must be released if nobody receives them.
-    leased_queue: Option<TubeName>,
+/// The reply to a command of [`DataPlane::submit`]. If a reply with leases has left its session but
+/// is never read, dropping this releases them. The session table handles all earlier stages.
+struct PendingReply {
+    /// `None` once the reply has been read.
+    receiver: Option<oneshot::Receiver<SinkEvent>>,
+    /// Set for a pull without an idempotency key.
+    releases_in: Option<DataPlane>,
 }
 
-impl Drop for CancelGuard {
+impl PendingReply {
+    async fn receive(&mut self) -> Option<SinkEvent> {
+        let event = self.receiver.as_mut()?.await;
+        self.receiver = None;
+        event.ok()
+    }
+}
+
+impl Drop for PendingReply {
     fn drop(&mut self) {
-        let Some((session, receiver)) = self.pending.take() else {
-            return;
-        };
-        let Some(queue) = self.leased_queue.take() else {
-            return;
-        };
-        let data_plane = self.data_plane.clone();
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-            return;
-        };
-        runtime.spawn(async move {
-            session.on_hang_up();
-            let Ok(Ok(Ok(SessionReply::Pulled(delivered)))) =
-                tokio::time::timeout(LATE_REPLY_TIMEOUT, receiver).await
-            else {
-                return;
-            };
-            drop(session);
-            let items: Vec<_> = delivered
-                .iter()
-                .map(|delivered| Settlement {
-                    job: delivered.message.job,
-                    attempt: delivered.message.attempt,
-                    response: None,
-                    disposition: Disposition::Release {
-                        delay_ms: 0,
-                        position: QueuePosition::Default,
-                        priority: None,
-                    },
-                })
-                .collect();
-            if !items.is_empty() {
-                let settle = SettleCommand {
-                    tube: queue.clone(),
-                    items,
-                    receipt_handles: false,
-                };
-                // If the release fails, the messages return when their leases expire. The incident
-                // keeps that from counting as a failed delivery.
-                if data_plane
-                    .submit(Command::Settle(Box::new(settle)))
-                    .await
-                    .is_err()
-                {
-                    data_plane.report_queue_incident(&queue);
+        if let Some(receiver) = self.receiver.take()
+            && let Some(data_plane) = self.releases_in.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            // Another thread may be delivering the reply. The wait ends with the session.
+            runtime.spawn(async move {
+                if let Ok(Ok(SessionReply::Pulled(delivered))) = receiver.await {
+                    data_plane
+                        .0
+                        .with_sessions(|sessions| sessions.release_delivered(&delivered));
                 }
-            }
-        });
+            });
+        }
     }
 }
 

@@ -124,7 +124,7 @@ struct RouterTask {
 impl RouterTask {
     async fn run(mut self, mut inputs: mpsc::UnboundedReceiver<RouterInput>) {
         let mut table = self.data_plane.0.sharding.subscribe();
-        let mut drain_state = self.data_plane.0.drain.subscribe();
+        let mut drain_guard = Some(self.data_plane.drain_guard());
         let mut slow_since = self.data_plane.0.slow_since.subscribe();
         let mut exit_at: Option<Instant> = None;
         loop {
@@ -136,7 +136,7 @@ impl RouterTask {
             {
                 self.router.update_table(table);
             }
-            let drain = *drain_state.borrow_and_update();
+            let drain = *self.data_plane.0.drain.borrow();
             let next_check = drain.map(|drain| self.advance_drain(drain));
             let (drain_mode, dismissed_at) = self
                 .data_plane
@@ -156,6 +156,21 @@ impl RouterTask {
             if self.run_actions() || exit_at.is_some_and(|deadline| deadline <= time::now()) {
                 return;
             }
+            // The drain sees the jobs of the home group itself, and waits only for a limited time
+            // for a client without jobs.
+            if drain.is_some() {
+                drain_guard = if self.router.has_remote_jobs() {
+                    Some(self.data_plane.drain_guard())
+                } else {
+                    None
+                };
+            }
+            let drain_starts = async {
+                match (&mut drain_guard, drain) {
+                    (Some(guard), None) => guard.draining().await,
+                    _ => pending().await,
+                }
+            };
             let wakeup = wakeup.into_iter().chain(exit_at).chain(next_check).min();
             let timer = async {
                 match wakeup {
@@ -180,7 +195,7 @@ impl RouterTask {
                         return;
                     }
                 }
-                Ok(()) = drain_state.changed() => {}
+                () = drain_starts => {}
                 Ok(()) = slow_since.changed() => {}
                 () = timer => {}
             }

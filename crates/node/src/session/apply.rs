@@ -49,13 +49,15 @@ impl SessionTable {
                 } => {
                     if self.phase != Phase::Open(*incarnation) {
                         self.last_other_work = Some(now);
+                        self.on_other_batch(*incarnation, *seq, status, entry.machine);
                     }
                     if self.phase == Phase::Open(*incarnation) {
                         self.on_batch_status(*seq, status, entry);
                     }
                 }
                 Event::DeferredReply { session, reply } => {
-                    if self.phase == Phase::Open(session.incarnation) {
+                    let has_failed = self.on_late_reply(*session, reply, entry.machine);
+                    if !has_failed && self.phase == Phase::Open(session.incarnation) {
                         self.on_wait_ended(session.connection, reply, entry);
                     }
                 }
@@ -139,7 +141,9 @@ impl SessionTable {
                         session.cancel_pending = false;
                     }
                 }
-                PendingItem::Identify(..) | PendingItem::KeepPause(_) => {}
+                PendingItem::Identify(..)
+                | PendingItem::KeepPause(_)
+                | PendingItem::ReleaseLeases(..) => {}
                 PendingItem::CloseSession { connection, .. } => self.on_close_applied(connection),
             }
         }
@@ -155,7 +159,17 @@ impl SessionTable {
     ) {
         let now = entry.now;
         let Some(session) = self.sessions.get_mut(&id) else {
-            if let CommandStatus::Reply(command_reply) = status {
+            if let CommandStatus::Reply(command_reply) = status
+                && let Phase::Open(incarnation) = self.phase
+                && !self.on_late_reply(
+                    SessionId {
+                        incarnation,
+                        connection: id,
+                    },
+                    command_reply,
+                    entry.machine,
+                )
+            {
                 self.undelivered_message_queues
                     .extend(leased_queue(command_reply, entry.machine));
             }

@@ -8,12 +8,19 @@
 #[cfg(feature = "model")]
 mod model;
 
-use std::{collections::VecDeque, sync::Arc, time::Instant};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+    time::Instant,
+};
 
 use bytes::Bytes;
-use trellis_queue::{BatchItem, Command, UndeliveredJobs, WorkerInfo};
+use trellis_queue::{
+    BatchItem, Command, UndeliveredJobs, WorkerInfo,
+    managed::{Disposition, QueuePosition, SettleCommand, Settlement},
+};
 use trellis_rpc::codec::BatchBuilder;
-use trellis_types::{ConnectionId, IncarnationId, TubeName, limits};
+use trellis_types::{ConnectionId, IncarnationId, JobId, SessionId, TubeName, limits};
 
 use crate::concurrency::Concurrency;
 
@@ -36,6 +43,8 @@ pub(crate) enum PendingItem {
     CancelReserve(ConnectionId),
     /// Records the protocol and address of the session's worker.
     Identify(ConnectionId, Arc<WorkerInfo>),
+    /// Returns leased messages to this queue. Each comes with the number of its attempt.
+    ReleaseLeases(TubeName, Vec<(JobId, u32)>),
     /// Ends a session. `undelivered` lists the reservations that its client never received.
     CloseSession {
         connection: ConnectionId,
@@ -45,6 +54,18 @@ pub(crate) enum PendingItem {
         /// How long the session's reservations stay orphaned. Zero releases them at once.
         orphan_ms: u64,
     },
+}
+
+/// The pulls without an idempotency key that may still lease messages for nobody.
+#[derive(Clone, Default)]
+pub(crate) struct FailedPulls {
+    /// The sessions that have ended with such a pull, until their close is applied.
+    pub(super) sessions: BTreeSet<SessionId>,
+    /// The pulls that were in flight when the node fenced itself: the incarnation, the sequence
+    /// number of the batch, and the position in it.
+    pub(super) fenced: BTreeSet<(IncarnationId, u64, usize)>,
+    /// The releases that wait for the next incarnation.
+    pub(super) unsubmitted: Vec<PendingItem>,
 }
 
 /// A batch that has not been sent to any leader, so items can still be added or withdrawn.
@@ -266,6 +287,26 @@ pub(crate) fn internal_item(pending: &PendingItem) -> BatchItem {
             connection: ConnectionId(0),
             command: Command::KeepPause(tube.clone()),
         },
+        PendingItem::ReleaseLeases(queue, leases) => {
+            let release = |&(job, attempt)| Settlement {
+                job,
+                attempt,
+                response: None,
+                disposition: Disposition::Release {
+                    delay_ms: 0,
+                    position: QueuePosition::Default,
+                    priority: None,
+                },
+            };
+            BatchItem {
+                connection: ConnectionId(0),
+                command: Command::Settle(Box::new(SettleCommand {
+                    tube: queue.clone(),
+                    items: leases.iter().map(release).collect(),
+                    receipt_handles: false,
+                })),
+            }
+        }
         PendingItem::Identify(connection, worker) => BatchItem {
             connection: *connection,
             command: Command::Identify(worker.clone()),

@@ -31,6 +31,7 @@ impl SessionTable {
 
     /// Completes the close of a session whose `CloseSession` command was applied.
     pub(super) fn on_close_applied(&mut self, id: ConnectionId) {
+        self.forget_failed_pull(id);
         if let Some(Some((reply_queue, _))) = self.pending_closes.remove(&id) {
             self.finish_quit(reply_queue);
         }

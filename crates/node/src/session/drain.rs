@@ -50,12 +50,6 @@ impl SessionTable {
         ids
     }
 
-    pub(crate) fn has_routers(&self) -> bool {
-        self.sessions
-            .values()
-            .any(|session| session.kind == SessionKind::Routed)
-    }
-
     /// Applies the drain rules to one session, and returns whether the drain must keep waiting for
     /// it. The caller must have read `has_jobs` after `now`.
     pub(crate) fn advance_drain(&mut self, id: ConnectionId, has_jobs: bool, now: Instant) -> bool {

@@ -117,8 +117,10 @@ impl SessionTable {
         if session.is_reading() {
             self.active_reads.retain(|(_, reader, _)| *reader != id);
         }
-        self.undelivered_message_queues
-            .extend(session.withheld_lease_queue());
+        if !self.on_pull_failed(&session) {
+            self.undelivered_message_queues
+                .extend(session.withheld_lease_queue());
+        }
         if session.is_replicated {
             let orphans = session.kind != SessionKind::Api && self.orphans_reservations();
             let orphan_ms = match cause {

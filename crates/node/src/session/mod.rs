@@ -43,6 +43,7 @@ mod dismissal;
 mod drain;
 mod effects;
 mod ending;
+mod failed_pulls;
 mod held_jobs;
 #[cfg(feature = "model")]
 pub(crate) mod model;

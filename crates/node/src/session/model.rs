@@ -467,6 +467,7 @@ impl Clone for ModelSessionTable {
             held_jobs: super::held_jobs::HeldJobs::default(),
             counters: old.counters,
             metrics: old.metrics.clone(),
+            failed_pulls: old.failed_pulls.clone(),
             undelivered_message_queues: old.undelivered_message_queues.clone(),
             drain_mode: old.drain_mode,
             puts_refused: old.puts_refused,

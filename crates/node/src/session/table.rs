@@ -15,6 +15,7 @@ use trellis_types::{ConnectionId, IncarnationId, SessionId, Timestamp, TubeName,
 
 use super::{
     DeliveryLease, Effects, Outbound, Phase, SessionKind,
+    batches::FailedPulls,
     delivery_lease::DeliveryState,
     held_jobs::HeldJobs,
     pipeline::{DriveContext, DriveOutcome, SessionState},
@@ -52,8 +53,10 @@ pub(crate) struct SessionTable {
     pub(crate) counters: Counters,
     pub(crate) metrics: NodeMetrics,
     pub(crate) held_jobs: HeldJobs,
-    /// The queues in which a pull leased messages that its client never received, because the
-    /// session ended first. They stay here until they are reported as incidents (ADR 0015).
+    pub(super) failed_pulls: FailedPulls,
+    /// The queues in which a pull with an idempotency key leased messages that its client never
+    /// received, because the session ended first. They stay here until they are reported as
+    /// incidents (ADR 0015).
     pub(crate) undelivered_message_queues: BTreeSet<TubeName>,
     /// beanstalkd's drain mode (SIGUSR1), in which puts get `DRAINING`. It is independent of
     /// `drain`.
@@ -113,6 +116,7 @@ impl SessionTable {
             counters: Counters::default(),
             metrics: NodeMetrics::default(),
             held_jobs: HeldJobs::default(),
+            failed_pulls: FailedPulls::default(),
             undelivered_message_queues: BTreeSet::new(),
             drain_mode: false,
             puts_refused: false,
@@ -162,6 +166,7 @@ impl SessionTable {
     pub(crate) fn on_incarnation_opened(&mut self, incarnation: IncarnationId) {
         if self.phase == Phase::Opening(incarnation) {
             self.set_phase(Phase::Open(incarnation));
+            self.resume_releases();
         }
     }
 
@@ -197,13 +202,17 @@ impl SessionTable {
         if self.phase == Phase::Fenced {
             return;
         }
-        self.set_phase(Phase::Fenced);
-        for (_, session) in self.sessions.drain() {
+        for session in std::mem::take(&mut self.sessions).into_values() {
+            self.on_pull_failed(&session);
             session.reply_queue.set_full(false);
             if session.reply_queue.push_close(session.close_reason(reason)) {
                 self.effects.reply_queues.push(session.reply_queue);
             }
         }
+        if let Phase::Open(incarnation) = self.phase {
+            self.keep_failed_pulls(incarnation);
+        }
+        self.set_phase(Phase::Fenced);
         self.api_sessions = 0;
         self.remote_sessions = 0;
         self.counters.connections = 0;

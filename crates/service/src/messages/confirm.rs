@@ -7,7 +7,7 @@ use trellis_node::DeliveredMessage;
 use trellis_queue::managed::{Disposition, SettleOutcome};
 use trellis_types::{JobId, SessionId, TubeName};
 
-use super::leases::{release, settle};
+use super::leases::{ReleaseGuard, settle};
 use crate::local::LocalQueues;
 
 /// Where a node that has forwarded a pull sends its [`Confirmation`]. The path is served only to
@@ -47,12 +47,7 @@ impl Confirmation {
         let leases: Vec<_> = self.leases.iter().map(lease).collect();
         let items = leases.iter().map(|lease| (*lease, Disposition::Confirm));
         let items = items.collect();
-        let (owner, queue) = (local.clone(), self.queue.clone());
-        let guard = SpawnOnDrop::new(async move {
-            if !self.is_replayable {
-                release(&owner, &queue, leases).await;
-            }
-        });
+        let guard = ReleaseGuard::new(local, &self.queue, leases, self.is_replayable);
         let result = settle(local, &self.queue, items).await;
         // After any other error nothing was confirmed, and another node may still succeed.
         if !matches!(&result, Err(problem) if problem.code() == Code::OutcomeUnknown) {

@@ -17,7 +17,9 @@ use trellis_types::{Seconds, Timestamp, TubeName, limits};
 
 use super::{
     confirm::Confirmation,
-    leases::{LeaseGuard, NewLeases, check_consumer, lease_of, recheck_consumer, release},
+    leases::{
+        LeaseGuard, NewLeases, ReleaseGuard, check_consumer, lease_of, recheck_consumer, release,
+    },
     render::{self, read_content},
 };
 use crate::{
@@ -124,6 +126,8 @@ pub async fn pull_leases(
     let (queue, is_replayable) = (pull.tube.clone(), pull.idempotency_key.is_some());
     let worker = pull.worker.clone();
     let delivered = local.execute(pull).await?;
+    let leases = delivered.iter().map(lease_of).collect();
+    let release_guard = ReleaseGuard::new(local, &queue, leases, is_replayable);
     recheck_consumer(local, &queue, &delivered).await?;
     let guard = LeaseGuard::new(local, &queue, !delivered.is_empty());
     let confirmation = Confirmation::of(&delivered, is_replayable);
@@ -133,6 +137,8 @@ pub async fn pull_leases(
             let encoded = serde_json::to_vec(&confirmation).map_err(|_| Problem::unexpected())?;
             leased.new_leases.confirmation = Some(encoded.into());
         } else if !confirmation.commit(local).await? {
+            // The leases are still provisional, and end without counting as a receive.
+            release_guard.disarm();
             leased.messages.clear();
             leased.new_leases.leases.clear();
             leased.replayed = false;
@@ -140,6 +146,7 @@ pub async fn pull_leases(
         }
     }
     guard.disarm();
+    release_guard.disarm();
     if let (Some(worker), Ok(node)) = (worker, local.node()) {
         node.data_plane().record_pull(queue, worker);
     }

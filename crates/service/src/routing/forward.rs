@@ -11,9 +11,9 @@ use http::{Method, StatusCode};
 use tokio::time::sleep;
 use trellis_api::{
     Code, Operation as _, Params, Problem, RawRequest, RawResponse, Request, Route,
-    delivery::{Lease, Release, Settle},
+    delivery::{Lease, PulledMessages, Release, Settle},
     fields::parse_json,
-    parse_response,
+    json_response, parse_response,
     routes::{self, OperationId},
 };
 use trellis_node::{ForwardError, ForwardedResponse, SubmitError};
@@ -99,6 +99,13 @@ impl AuthorizedRequest<'_> {
             raw,
             kind,
             queue,
+            no_messages: || {
+                json_response(&PulledMessages {
+                    messages: Vec::new(),
+                    paused: false,
+                    replayed: false,
+                })
+            },
         }
     }
 }
@@ -127,6 +134,8 @@ pub struct Forwarding<'a> {
     pub kind: RequestKind,
     /// The queue whose share of the memory budget the response uses.
     pub queue: &'a str,
+    /// Builds the response to a pull that has found no message.
+    pub no_messages: fn() -> RawResponse,
 }
 
 impl Forwarding<'_> {
@@ -175,7 +184,21 @@ impl Forwarding<'_> {
     async fn forward(&self, group: GroupId) -> Result<(RawResponse, u64), Problem> {
         let request = link::encode_request(self.caller, self.raw);
         let queue = TubeName::parse(self.queue.as_bytes()).ok();
-        let incoming = match self.local.node()?.groups().forward(group, request).await {
+        let node = self.local.node()?;
+        let is_pull = self.kind == RequestKind::Pull;
+        if !self.raw.method.is_safe() {
+            let admission = node.data_plane().may_forward_write(is_pull);
+            admission.map_err(|refusal| command_problem(SubmitError::from(refusal)))?;
+        }
+        let groups = node.groups();
+        let incoming = tokio::select! {
+            biased;
+            incoming = groups.forward(group, request) => incoming,
+            () = node.data_plane().wait_until_pull_must_end(), if is_pull => {
+                return Ok(((self.no_messages)(), 0));
+            }
+        };
+        let incoming = match incoming {
             Ok(incoming) => incoming,
             Err(error) => {
                 // A settlement or a lease may have been lost between the groups

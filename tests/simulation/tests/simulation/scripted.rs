@@ -36,3 +36,23 @@ fn a_snapshot_that_is_requested_during_another_is_written() {
 fn an_upgrade_is_finished_at_a_node_that_has_just_restarted() {
     scripted::an_upgrade_is_finished_at_a_node_that_has_just_restarted();
 }
+
+#[test]
+fn a_pull_that_commits_after_its_error_hides_no_message() {
+    scripted::a_pull_that_commits_after_its_error_hides_no_message();
+}
+
+#[test]
+fn a_stop_answers_forwarded_requests_and_closes_their_connections() {
+    scripted::a_stop_answers_forwarded_requests_and_closes_their_connections();
+}
+
+#[test]
+fn forwarded_requests_leave_a_node_that_has_lost_its_majority() {
+    scripted::forwarded_requests_leave_a_node_that_has_lost_its_majority();
+}
+
+#[test]
+fn only_a_client_with_a_job_prolongs_a_drain_with_shards() {
+    scripted::only_a_client_with_a_job_prolongs_a_drain_with_shards();
+}

@@ -14,7 +14,6 @@ use tokio::{
 };
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Code, ConnectError, Status, Streaming};
-use trellis_cluster::DataPlaneControl;
 use trellis_consensus::time;
 use trellis_rpc::{
     GRPC_MESSAGE_BYTES_MAX,
@@ -27,6 +26,10 @@ use crate::groups::{Groups, PeerApi};
 
 /// The timeout for the start of a response. It exceeds the longest wait that a request can ask for.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A node that takes this long to fail has probably waited for a majority, which the other nodes
+/// may have. The code of the error would depend on the client's protocol.
+const SLOW_FAILURE: Duration = Duration::from_secs(1);
 
 /// The timeout for the rest of a response body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -101,8 +104,12 @@ impl Groups {
         let is_read_only = matches!(&*request.method, "GET" | "HEAD");
         let mut last_error = ForwardError::Unreachable;
         for address in self.addresses(group) {
+            let sent_at = time::now();
             match send_request(self, to, address, request.clone()).await {
                 Ok(response) if !response.head.not_serving => {
+                    if response.head.status >= 500 && time::since(sent_at) >= SLOW_FAILURE {
+                        self.avoid(group.number, address);
+                    }
                     let outages = &self.data_plane.0.sharding.outages;
                     outages.on_reply(to, time::now());
                     return Ok(response);
@@ -243,7 +250,9 @@ pub(super) async fn serve_request(
         pool.admit_forwarded(&mut request.body)
             .map_err(|refusal| Status::resource_exhausted(refusal.to_string()))?;
     }
-    let response = api(groups)?.serve_request(request).await;
+    let api = api(groups)?;
+    let _drain_guard = groups.data_plane.drain_guard();
+    let response = api.serve_request(request).await;
     let routing = groups.routing();
     let routing_version = routing.map_or(0, |(_, table)| table.version);
     let chunks = chunks(ForwardedChunk {
@@ -253,10 +262,13 @@ pub(super) async fn serve_request(
     Ok(stream::iter(chunks.map(Ok)).boxed())
 }
 
-/// Returns the API for forwarded requests. A node that is not serving clients, or is slow, refuses
+/// Returns the API for forwarded requests. A node that is not ready, is slow or drains refuses
 /// at once, so that the sender tries another one.
 fn api(groups: &Groups) -> Result<&Arc<dyn PeerApi>, Status> {
-    let is_open = groups.data_plane.incarnation().is_some() && !groups.data_plane.is_slow();
+    let data_plane = &groups.data_plane;
+    let is_draining = data_plane.0.drain.borrow().is_some() || data_plane.0.is_stopping();
+    let is_leaving = is_draining && !data_plane.0.is_single_node();
+    let is_open = data_plane.is_ready() && !data_plane.is_slow() && !is_leaving;
     let api = groups.forwarding.api.get().filter(|_| is_open);
     api.ok_or_else(|| Status::unavailable("this node is not serving requests"))
 }

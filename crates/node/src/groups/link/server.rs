@@ -119,12 +119,13 @@ impl ServedSessions {
             self.body_limit = batch.body_bytes_limit;
             let _ = self.events.send(Outbound::BodyLimit(self.body_limit));
         }
+        let is_ready = self.data_plane.is_ready();
         for request in batch.requests {
-            self.handle(request);
+            self.handle(request, is_ready);
         }
     }
 
-    fn handle(&mut self, message: pb::LinkRequest) {
+    fn handle(&mut self, message: pb::LinkRequest, is_ready: bool) {
         if let Some(request) = message.body {
             let _ = self.events.send(Outbound::Body(request));
             return;
@@ -156,6 +157,14 @@ impl ServedSessions {
         };
         match (codec::decode_group_request(request), group_session) {
             (Some(mut request), Some(group_session)) => {
+                if !is_ready {
+                    // This node has lost its majority, which the others may have. The router
+                    // repeats the request on one of them.
+                    let id = group_session.session().id();
+                    self.data_plane
+                        .0
+                        .with_sessions(|sessions| sessions.close_if_idle(id));
+                }
                 if let GroupRequest::Requests(requests) = &mut request {
                     admit_puts(self.data_plane.body_pool(), requests);
                 }

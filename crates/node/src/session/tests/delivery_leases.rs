@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use trellis_queue::{
     Batch, BatchItem, Command, EntryContent, FEATURE_LEVEL, LeaderCommand,
-    managed::{Policy, PullCommand, SetQueue},
+    managed::{IdempotencyKey, Policy, PullCommand, SetQueue},
 };
 use trellis_types::{
     ConnectionId, Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, Timestamp, TubeName,
@@ -11,7 +11,10 @@ use trellis_types::{
 use trellis_wire::beanstalk::Request;
 
 use super::{COMMIT_TIMEOUT, Client, POLL, RESERVE, SessionFixture, put};
-use crate::{SessionRequest, session::DeliveryLease};
+use crate::{
+    CloseReason, SessionRequest,
+    session::{DeliveryLease, SessionKind},
+};
 
 impl SessionFixture {
     /// Extends the node's delivery lease to 750 ms from now, as a ping would.
@@ -325,10 +328,16 @@ fn pulled_messages_are_withheld_and_revoked_like_jobs() {
     assert_eq!(fixture.reserve_count(1), 1);
 }
 
+const KEY: IdempotencyKey = IdempotencyKey {
+    hash: [1, 1],
+    scoped_hash: None,
+    fingerprint: 1,
+};
+
 /// Creates a queue with one message, and a pull that the leader has received but not committed.
-fn pull_in_flight(lease: bool) -> (SessionFixture, Client) {
+fn pull_in_flight(lease: bool, has_key: bool) -> (SessionFixture, Client) {
     let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
-    let client = fixture.connect();
+    let client = fixture.connect_as(SessionKind::Api);
     let queue = Command::SetQueue(Box::new(SetQueue {
         tube: TubeName::default_tube(),
         version: None,
@@ -349,7 +358,7 @@ fn pull_in_flight(lease: bool) -> (SessionFixture, Client) {
         timeout: None,
         wait: Some(Seconds(10)),
         lease,
-        idempotency_key: None,
+        idempotency_key: has_key.then_some(KEY),
         provisional_after: None,
         only_message: None,
         consecutive: false,
@@ -361,31 +370,49 @@ fn pull_in_flight(lease: bool) -> (SessionFixture, Client) {
 }
 
 #[test]
-fn a_lease_that_commits_after_its_request_timed_out_is_an_incident() {
+fn a_lease_that_commits_after_its_request_timed_out_is_released_unless_a_retry_can_get_it() {
     // Without a message lease, closing the session returns the message to its queue.
-    for lease in [true, false] {
-        let (mut fixture, _) = pull_in_flight(lease);
+    for (lease, has_key) in [(true, true), (true, false), (false, false)] {
+        let (mut fixture, _) = pull_in_flight(lease, has_key);
         fixture.advance(COMMIT_TIMEOUT.as_millis() as u64);
         fixture.commit_all();
-        assert_eq!(
-            fixture.table.undelivered_message_queues.len(),
-            usize::from(lease)
-        );
+        assert_eq!(fixture.machine.server().reserved, u64::from(has_key));
+        let incidents = fixture.table.undelivered_message_queues.len();
+        assert_eq!(incidents, usize::from(has_key));
+        assert!(fixture.table.failed_pulls.sessions.is_empty());
     }
 }
 
 #[test]
-fn a_lease_that_is_still_withheld_when_its_request_ends_is_an_incident() {
-    for withheld in [true, false] {
-        let (mut fixture, client) = pull_in_flight(true);
+fn a_lease_that_is_still_withheld_when_its_request_ends_is_released_unless_a_retry_can_get_it() {
+    for (is_withheld, has_key) in [(true, true), (true, false), (false, false)] {
+        let (mut fixture, client) = pull_in_flight(true, has_key);
         fixture.commit_all();
-        if !withheld {
+        if !is_withheld {
             fixture.renew_lease();
         }
         fixture.disconnect(&client);
-        assert_eq!(
-            fixture.table.undelivered_message_queues.len(),
-            usize::from(withheld)
-        );
+        fixture.commit_all();
+        let stays_leased = has_key || !is_withheld;
+        assert_eq!(fixture.machine.server().reserved, u64::from(stays_leased));
+        let incidents = fixture.table.undelivered_message_queues.len();
+        assert_eq!(incidents, usize::from(has_key));
+    }
+}
+
+#[test]
+fn a_lease_that_commits_after_fencing_is_released_by_a_later_incarnation() {
+    for has_key in [true, false] {
+        let (mut fixture, _) = pull_in_flight(true, has_key);
+        fixture.table.fence(CloseReason::Fenced);
+        fixture.commit();
+        assert_eq!(fixture.machine.server().reserved, 1);
+
+        // The second incarnation ends before its release reaches a leader.
+        fixture.open_incarnation(2);
+        fixture.table.fence(CloseReason::Fenced);
+        fixture.open_incarnation(3);
+        fixture.commit_all();
+        assert_eq!(fixture.machine.server().reserved, u64::from(has_key));
     }
 }

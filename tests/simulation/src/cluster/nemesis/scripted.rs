@@ -14,6 +14,12 @@ use trellis_checker::{
 use trellis_cluster::{AdminError, Identity as _, IdentityChange};
 use trellis_node::Node;
 
+pub use self::clients::{
+    a_pull_that_commits_after_its_error_hides_no_message,
+    a_stop_answers_forwarded_requests_and_closes_their_connections,
+    forwarded_requests_leave_a_node_that_has_lost_its_majority,
+    only_a_client_with_a_job_prolongs_a_drain_with_shards,
+};
 pub use self::maintenance::{
     a_damaged_leader_hands_over_only_to_an_intact_voter,
     a_snapshot_that_is_requested_during_another_is_written,
@@ -28,6 +34,7 @@ use super::{
     disk_replacement::restart_with_stale_disk,
 };
 
+mod clients;
 mod maintenance;
 
 /// How long a test waits for nodes to become ready or reach another expected state.
@@ -35,6 +42,10 @@ const READY_TIMEOUT_MS: u64 = 60_000;
 
 /// Creates three hosts without processes. The history is discarded.
 fn three_node_world(seed: u64) -> World {
+    world_with_lease(seed, Duration::from_secs(4))
+}
+
+fn world_with_lease(seed: u64, node_lease: Duration) -> World {
     let net = Net::new(seed);
     let header = Header {
         version: VERSION,
@@ -56,7 +67,7 @@ fn three_node_world(seed: u64) -> World {
     };
     let profile = Profile::named("mixed").expect("a profile");
     let clients = client_context(3, false, &net, profile, Box::new(std::io::sink()), header);
-    World::new(seed, net, clients, Duration::from_secs(4)).expect("a world")
+    World::new(seed, net, clients, node_lease).expect("a world")
 }
 
 fn wait_until_all_ready(world: &mut World) {

@@ -1,0 +1,84 @@
+//! Makes a stop wait for HTTP requests, which need not have a session on this node.
+
+use std::{sync::Arc, time::Duration};
+
+use trellis_consensus::time;
+
+use super::{DataPlane, DrainGuard};
+use crate::OpenSessionError;
+
+/// How long a forwarded pull may go on after this node has begun to drain. One that takes longer is
+/// waiting for messages, so its leases are provisional, and canceling it hides none (ADR 0025).
+const FORWARDED_PULL_GRACE: Duration = Duration::from_secs(2);
+
+/// An HTTP request. A stop waits until this is dropped.
+pub struct OpenRequest {
+    /// Set unless the request is a read.
+    writer_of: Option<DataPlane>,
+    _drain: Option<DrainGuard>,
+    _stop: Option<Arc<()>>,
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        if let Some(data_plane) = &self.writer_of {
+            *data_plane.0.last_request.lock() = Some(time::now());
+        }
+    }
+}
+
+impl DataPlane {
+    /// Registers a client's HTTP request.
+    ///
+    /// A read may be a poll of a dashboard or an exporter, so only the last step of a stop waits
+    /// for it. Each step waits only for the requests that have begun before it, or else a client
+    /// that keeps sending would hold it up.
+    pub fn open_request(&self, is_read: bool) -> OpenRequest {
+        let context = &self.0;
+        let mut request = OpenRequest {
+            writer_of: None,
+            _drain: None,
+            _stop: None,
+        };
+        if !context.is_stopping() {
+            request._stop = Some(Arc::clone(&context.open_requests));
+        }
+        if !is_read {
+            *context.last_request.lock() = Some(time::now());
+            request.writer_of = Some(self.clone());
+            if !self.refuses_clients() {
+                request._drain = Some(self.drain_guard());
+            }
+        }
+        request
+    }
+
+    /// Checks that this node may forward a write to another group. It refuses the same requests as
+    /// for its own group, because it could exit before it has the response.
+    pub fn may_forward_write(&self, is_pull: bool) -> Result<(), OpenSessionError> {
+        if self.0.is_stopping() || (is_pull && self.refuses_clients()) {
+            return Err(OpenSessionError::NotServing);
+        }
+        Ok(())
+    }
+
+    /// Resolves when a forwarded pull that starts now should end without messages, so that its
+    /// client moves to another node.
+    pub async fn wait_until_pull_must_end(&self) {
+        let mut stopping = self.0.stopping.subscribe();
+        let mut drain = self.drain_guard();
+        tokio::select! {
+            biased;
+            () = drain.draining() => {}
+            _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
+        }
+        drop(drain);
+        tokio::time::sleep(FORWARDED_PULL_GRACE).await;
+    }
+
+    fn refuses_clients(&self) -> bool {
+        // The first test spares a serving node the lock.
+        let is_draining = self.0.drain.borrow().is_some();
+        is_draining && self.0.with_sessions(|sessions| sessions.refuses_clients)
+    }
+}
