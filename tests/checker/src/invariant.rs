@@ -29,6 +29,7 @@ pub enum Invariant {
     I23,
     I24,
     I25,
+    I26,
     G4,
     G5,
     G7,
@@ -70,7 +71,7 @@ impl Invariant {
     pub const CLOCKS: [Self; 1] = [Self::I25];
 
     /// The invariants that are checked in every history.
-    pub const CORE: [Self; 17] = [
+    pub const CORE: [Self; 18] = [
         Self::I1,
         Self::I2,
         Self::I3,
@@ -88,6 +89,7 @@ impl Invariant {
         Self::I20,
         Self::I21,
         Self::I24,
+        Self::I26,
     ];
 
     /// States the invariant in one sentence.
@@ -123,6 +125,9 @@ impl Invariant {
             Self::G5 => "a worker waiting in several groups gets ready jobs from any of them",
             Self::G7 => "a job ID identifies the group that owns its tube",
             Self::G9 => "a failed group delays only the operations that involve it",
+            Self::I26 => {
+                "without a fault, no request gets an internal error and every reserve ends at its timeout"
+            }
             Self::M1 => {
                 "every acknowledged message is done, waiting, dead, or removed on purpose and counted"
             }

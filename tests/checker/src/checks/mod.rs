@@ -1,6 +1,7 @@
 //! The checks, and [`check`], which runs them all. `linearizability` searches for a valid order of
 //! operations. The other modules check necessary conditions, which need no search.
 
+mod availability;
 mod clock;
 mod disk;
 mod exemptions;
@@ -133,6 +134,7 @@ fn check_conditions(
     findings.extend(replies::check(run, partition, coverage));
     findings.extend(order::check(run, partition, failed_tubes, coverage));
     findings.extend(proxy::check(run, coverage));
+    findings.extend(availability::check(run, coverage));
     findings.extend(progress::check(run, coverage));
     findings.extend(disk::check(run, coverage));
     findings.extend(nodes::check(run, coverage));

@@ -138,8 +138,9 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
 /// handle itself.
 fn is_valid_reply(reply: &Reply, call: &Call) -> bool {
     match reply {
-        // Any request may get these errors.
-        Reply::OutOfMemory | Reply::InternalError => true,
+        Reply::OutOfMemory => true,
+        // Any request may get this error. I26 says when.
+        Reply::InternalError => true,
         Reply::Draining => matches!(call, Call::Put { .. }),
         Reply::NotFound => !matches!(
             call,

@@ -4,6 +4,7 @@ mod assemble;
 mod exposure;
 mod fault;
 mod periods;
+mod planned;
 mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -87,6 +88,11 @@ pub struct DrainPhase {
 impl Run {
     pub(crate) fn node_lease(&self) -> Nanos {
         self.header.bounds.lease_ms.saturating_mul(MILLI)
+    }
+
+    /// Whether the nodes competed for a machine's CPU and disk, unlike those of the simulation.
+    pub(crate) fn has_real_processes(&self) -> bool {
+        self.header.suite != "sim"
     }
 
     /// How early a timer may fire.
@@ -195,17 +201,20 @@ impl Run {
     }
 }
 
+/// After a fault ends, the node lease may still have to expire, and a leader may have to be
+/// elected.
+fn recovery_time(lease: Nanos) -> Nanos {
+    lease.saturating_add(5 * SECOND)
+}
+
 fn is_fault_free<'a>(
     mut faults: impl Iterator<Item = &'a Fault>,
     lease: Nanos,
     from: Nanos,
     to: Nanos,
 ) -> bool {
-    // After a fault ends, the node lease may still have to expire, and a leader may have to be
-    // elected.
-    let recovery_time = lease.saturating_add(5 * SECOND);
     faults.all(|fault| {
         [CLOCK_STEP, SCHEDULE].contains(&fault.number)
-            || !fault.overlaps(from.saturating_sub(recovery_time), to)
+            || !fault.overlaps(from.saturating_sub(recovery_time(lease)), to)
     })
 }

@@ -1,6 +1,7 @@
 //! Tests the checker with short histories. They violate each invariant, and most come with a
 //! similar history that must pass.
 
+mod availability;
 mod clocks;
 mod conditions;
 mod fixture;
