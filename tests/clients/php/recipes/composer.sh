@@ -11,7 +11,7 @@ cat >composer.json <<'JSON'
         "drivers": {
             "type": "package",
             "package": [
-                {"name": "pda/pheanstalk", "version": "8.0.0", "type": "metapackage"},
+                {"name": "pda/pheanstalk", "version": "8.0.2", "type": "metapackage"},
                 {"name": "symfony/beanstalkd-messenger", "version": "7.4.0", "type": "metapackage"}
             ]
         }
