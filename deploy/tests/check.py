@@ -32,6 +32,7 @@ EVERYTHING = {
     "config": {"log_format": "json", "body_bytes_max": 1048576, "listen": ["::"]},
     "storage": {"className": "ssd", "accessMode": "ReadWriteOncePod"},
     "api": {"enabled": True},
+    "proxy": {"enabled": True, "nodeSelector": {"pool": "web"}, "affinity": {"nodeAffinity": {}}, "podAnnotations": {"a/b": "c"}},
     "loadBalancer": {"enabled": True, "sourceRanges": ["10.0.0.0/8"], "annotations": {"a/b": "c"}},
     "networkPolicy": {"clients": [{"podSelector": {"matchLabels": {"queue": "yes"}}}]},
     "backup": {"claim": "backups", "schedule": "0 3 * * *", "tokenSecret": "trellis-backup", "directory": "a", **RCLONE,
@@ -122,7 +123,7 @@ def check_units():
 def check_python():
     ruff = "--no-cache --config pyproject.toml . ../sbom.py"
     with tempfile.TemporaryDirectory() as cache:
-        for words in (f"ruff check {ruff}", f"ruff format --check {ruff}", f"mypy --cache-dir={cache}", "unittest test_chart test_load"):
+        for words in (f"ruff check {ruff}", f"ruff format --check {ruff}", f"mypy --cache-dir={cache}", "unittest test_chart test_load test_proxy"):
             run(sys.executable, "-m", *words.split(), cwd=DEPLOY / "tests")
 
 

@@ -45,6 +45,30 @@ serviceAnnotations: {}
 ipv6: false
 clusterDomain: cluster.local
 
+# A proxy on every machine, behind the Service NAME-proxy, which hides rollouts and failures of nodes from beanstalkd clients.
+# It cannot be combined with tls.required, config.listen_auth or config.listen_allow.
+proxy:
+  enabled: false
+  # No upgrade restarts a proxy. A new image and new values, including those below, apply only to proxies that are created after
+  # this number has changed (docs/operations/kubernetes.md, "Renew the proxies").
+  revision: 1
+  # The number of clients on one machine. Further ones are disconnected at once.
+  maxConnections: 2000
+  # The longest time that a stopping proxy waits for workers to finish their jobs.
+  drainSeconds: 240
+  # A busy connection needs up to 0.5 MiB with jobs of 64 KiB. Do not set a CPU limit: throttling would delay every command.
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 1Gi}
+  # By default, every Linux machine gets a proxy, whatever its taints. Pods on a machine without one cannot use the Service.
+  nodeSelector: {}
+  affinity: {}
+  tolerations:
+    - operator: Exists
+  # Defaults to the chart's priorityClassName. Choose one above the applications', so that a full machine makes room for its proxy.
+  priorityClassName: ""
+  podAnnotations: {}
+
 # Publishes the HTTP API, SQS and the dashboard on port 11303. They require a token if accessSecret is set, and offer TLS if a
 # certificate is configured.
 api:
@@ -78,9 +102,9 @@ networkPolicy:
   # Admits Istio's ambient tunnel and the probes that it redirects. The tunnel reaches every port, so the two lists then restrict only
   # clients outside the mesh. Restrict the others with an AuthorizationPolicy.
   istioAmbient: false
-  # Who can reach the client ports and the HTTP API. Empty allows everyone.
+  # Who can reach the client ports, the proxies and the HTTP API. Empty allows everyone.
   clients: []
-  # Who can reach the admin port, in addition to this release's pods.
+  # Who can reach the admin ports of nodes and proxies. This release's nodes and Jobs can always reach those of the nodes.
   admin:
     - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
 
@@ -195,11 +219,11 @@ jobAnnotations: {}
 # Merged into the resources of the containers of Jobs and tests, for example {limits: {cpu: 500m}} for a ResourceQuota.
 jobResources: {}
 
-# These apply to all pods.
+# These apply to all pods, except that the proxies have their own placement.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# Applies to the nodes. Other pods use only its nodeAffinity.
+# Applies to the nodes. Jobs and tests use only its nodeAffinity.
 affinity: {}
 
 # These apply to the nodes' pods.

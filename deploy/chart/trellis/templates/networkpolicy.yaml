@@ -15,6 +15,12 @@ spec:
       {{- with .clients }}
       from: {{- toYaml . | nindent 8 }}
       {{- end }}
+    {{- if and .clients ($.Values.proxy).enabled }}
+    - ports: [{port: beanstalk}]
+      from:
+        - podSelector:
+            matchLabels: {{- include "trellis.proxySelector" $ | nindent 14 }}
+    {{- end }}
     - ports: [{port: peer}, {port: admin}]
       from:
         - podSelector:

@@ -1,0 +1,203 @@
+"""What the chart renders for `proxy.enabled`. check.py runs these tests."""
+
+import json
+import re
+import shutil
+import tempfile
+import unittest
+from pathlib import Path
+
+import yaml
+
+from rendering import CHART, DEPLOY, Json, RefusedError, render
+
+ON: Json = {"proxy": {"enabled": True}}
+SECURED: Json = {"api": {"enabled": True}, "accessSecret": "access", "tls": {"secret": "tls", "clients": True}}
+MONITORED: Json = {"monitoring": {part: {"enabled": True} for part in ("serviceMonitor", "rules", "dashboard")}}
+CLIENTS = [{"podSelector": {"matchLabels": {"queue": "yes"}}}]
+DAEMON_SET = "DaemonSet/trellis-proxy"
+
+
+def with_proxy(**values: object) -> Json:
+    return {"proxy": {"enabled": True, **values}}
+
+
+def proxy_pod(values: Json) -> Json:
+    pod: Json = render(values)[DAEMON_SET]["spec"]["template"]
+    return pod
+
+
+def selects(selector: Json, labels: Json) -> bool:
+    return bool(selector["matchLabels"].items() <= labels.items()) and all(
+        labels.get(term["key"]) in term["values"] for term in selector.get("matchExpressions", [])
+    )
+
+
+def ports_open_to(policy: Json, labels: Json) -> set[str]:
+    """The ports that a NetworkPolicy opens to a pod of its own namespace."""
+    rules = [
+        rule
+        for rule in policy["spec"]["ingress"]
+        if "from" not in rule or any(selects(peer["podSelector"], labels) for peer in rule["from"] if "podSelector" in peer)
+    ]
+    return {port["port"] for rule in rules for port in rule["ports"]}
+
+
+def render_with_notes(values: Json, installed: Json | None = None) -> tuple[dict[str, Json], str]:
+    """Renders a copy of the chart, in which `lookup` finds this DaemonSet."""
+    with tempfile.TemporaryDirectory() as directory:
+        chart = Path(shutil.copytree(CHART, Path(directory, "trellis")))
+        (chart / "installed.json").write_text(json.dumps(installed or {}))
+        helpers = chart / "templates/_proxy.tpl"
+        helpers.write_text(re.sub(r'lookup "apps/v1" "DaemonSet" .* }}', '.Files.Get "installed.json" | fromJson }}', helpers.read_text()))
+        (chart / "templates/notes.yaml").write_text(
+            '{kind: Notes, metadata: {name: notes}, text: {{ include "trellis/templates/NOTES.txt" . | toJson }} }'
+        )
+        manifests = render(values, chart=chart)
+    return manifests, manifests["Notes/notes"]["text"]
+
+
+class Objects(unittest.TestCase):
+    def test_the_proxy_is_off_by_default_and_changes_no_other_object(self) -> None:
+        values = {**SECURED, **MONITORED, "groups": ["trellis-b"], "loadBalancer": {"enabled": True}}
+        without = render(values)
+        manifests = render(values | ON)
+        kinds = ("DaemonSet", "Service", "ServiceAccount", "NetworkPolicy", "ServiceMonitor")
+        self.assertEqual(manifests.keys() - without.keys(), {f"{kind}/trellis-proxy" for kind in kinds})
+        self.assertEqual({name: manifests[name] for name in without}, without)
+        self.assertEqual(render(values | {"proxy": None}), without)
+
+    def test_the_service_leads_to_the_proxy_on_the_same_machine(self) -> None:
+        manifests = render(ON | {"fullnameOverride": "queue", "service": {"type": "LoadBalancer"}})
+        service = manifests["Service/queue-proxy"]["spec"]
+        pod = manifests["DaemonSet/queue-proxy"]["spec"]["template"]
+        self.assertEqual((service["type"], service["internalTrafficPolicy"], service["ports"][0]["port"]), ("ClusterIP", "Local", 11300))
+        self.assertEqual(service["selector"], pod["metadata"]["labels"])
+        self.assertIn("--to=queue-peers.jobs.svc:11300", pod["spec"]["containers"][0]["args"])
+
+    def test_the_notes_give_the_address(self) -> None:
+        self.assertIn("trellis-proxy.jobs:11300", render_with_notes(ON)[1])
+        self.assertNotIn("proxy", render_with_notes({})[1])
+
+    def test_nothing_for_the_nodes_selects_a_proxy(self) -> None:
+        manifests = render({**ON, **MONITORED, "loadBalancer": {"enabled": True}, "podLabels": {"a": "b"}})
+        labels = manifests[DAEMON_SET]["spec"]["template"]["metadata"]["labels"]
+        selectors = [manifests[f"{kind}/trellis"]["spec"]["selector"] for kind in ("StatefulSet", "PodDisruptionBudget")]
+        selectors += [{"matchLabels": manifests[f"Service/trellis{suffix}"]["spec"]["selector"]} for suffix in ("", "-peers", "-external")]
+        self.assertEqual([selector for selector in selectors if selects(selector, labels)], [])
+        services = {name: found["metadata"]["labels"] for name, found in manifests.items() if found["kind"] == "Service"}
+        for monitor, service in (("trellis", "trellis-peers"), ("trellis-proxy", "trellis-proxy")):
+            spec = manifests[f"ServiceMonitor/{monitor}"]["spec"]
+            self.assertEqual([name for name, found in services.items() if selects(spec["selector"], found)], [f"Service/{service}"])
+            self.assertIn(spec["endpoints"][0]["port"], [port["name"] for port in manifests[f"Service/{service}"]["spec"]["ports"]])
+
+    def test_no_alert_or_panel_uses_a_metric_that_a_proxy_has(self) -> None:
+        manifests = render(ON | MONITORED)
+        queries = [rule["expr"] for group in manifests["PrometheusRule/trellis"]["spec"]["groups"] for rule in group["rules"]]
+        panels = json.loads(manifests["ConfigMap/trellis-dashboard"]["data"]["trellis.json"])["panels"]
+        queries += [target["expr"] for panel in panels for target in panel.get("targets", [])]
+        self.assertEqual([query for query in queries if re.search(r"\b(up\b|trellis_proxy_|process_|scrape_)", query)], [])
+
+    def test_absent_values_have_their_defaults(self) -> None:
+        defaults = yaml.safe_load((CHART / "values.yaml").read_text())["proxy"]
+        self.assertEqual(render({"proxy": dict.fromkeys(defaults) | {"enabled": True}}), render(ON))
+
+    def test_long_release_names_fit(self) -> None:
+        for name in render(ON, release="r" * 53):
+            self.assertLessEqual(len(name.partition("/")[2]), 63, name)
+
+    def test_a_proxy_runs_on_every_machine_whatever_the_nodes_placement(self) -> None:
+        nodes = {"nodeSelector": {"pool": "queue"}, "tolerations": [{"key": "queue"}], "affinity": {"nodeAffinity": {}}}
+        spec = proxy_pod(ON | nodes)["spec"]
+        self.assertEqual(spec, proxy_pod(ON)["spec"])
+        self.assertEqual((spec["nodeSelector"], spec["tolerations"]), ({"kubernetes.io/os": "linux"}, [{"operator": "Exists"}]))
+        self.assertNotIn("tolerations", proxy_pod(with_proxy(tolerations=[]) | nodes)["spec"])
+        self.assertNotIn("readyz", str(spec))
+
+    def test_values_reach_the_pod(self) -> None:
+        placement = {"tolerations": [{"key": "web"}], "affinity": {"nodeAffinity": {}}, "priorityClassName": "high"}
+        values = with_proxy(**placement, maxConnections=1000000, drainSeconds=600, resources={"limits": {"memory": "2Gi"}})
+        spec = proxy_pod(values | {"priorityClassName": "low", "ipv6": True})["spec"]
+        [container] = spec["containers"]
+        self.assertEqual({key: spec[key] for key in placement}, placement)
+        self.assertLessEqual({"--max-connections=1000000", "--drain-timeout=600", "--listen=[::]:11300"}, set(container["args"]))
+        self.assertGreater(spec["terminationGracePeriodSeconds"], 600)
+        self.assertEqual(container["resources"]["limits"], {"memory": "2Gi"})
+
+    def test_the_proxy_has_these_flags(self) -> None:
+        source = (DEPLOY.parent / "crates/trellis/src/args/proxy.rs").read_text()
+        flags = {f"--{field.replace('_', '-')}" for field in re.findall(r"^    pub (\w+):", source, re.M)}
+        _, *arguments = proxy_pod(ON | {"config": {"log_format": "json"}})["spec"]["containers"][0]["args"]
+        self.assertLessEqual({argument.partition("=")[0] for argument in arguments}, flags)
+
+
+class Upgrades(unittest.TestCase):
+    def upgrade(self, values: Json, ready: int = 3) -> tuple[Json, str]:
+        manifests, notes = render_with_notes(values, render(ON)[DAEMON_SET] | {"status": {"numberReady": ready}})
+        return manifests[DAEMON_SET]["spec"], notes
+
+    def test_kubernetes_replaces_no_proxy(self) -> None:
+        self.assertEqual(render(ON)[DAEMON_SET]["spec"]["updateStrategy"], {"type": "OnDelete"})
+
+    def test_an_upgrade_leaves_helm_nothing_to_wait_for_and_says_so(self) -> None:
+        for values in (ON | {"image": {"tag": "new"}}, with_proxy(maxConnections=5), with_proxy(nodeSelector={"pool": "none"})):
+            spec, notes = self.upgrade(values)
+            self.assertEqual(spec, render(ON)[DAEMON_SET]["spec"])
+            self.assertIn("proxy.revision", notes)
+        self.assertNotIn("proxy.revision", self.upgrade(ON | {"replicas": 5, "config": {"log": "debug"}})[1])
+
+    def test_new_values_apply_with_a_new_revision_or_if_no_proxy_works(self) -> None:
+        for revision, ready in ((1800000000, 3), (1, 0)):
+            values = with_proxy(revision=revision) | {"image": {"tag": "new"}}
+            spec, notes = self.upgrade(values, ready)
+            self.assertEqual(spec["template"], proxy_pod(values))
+            self.assertNotIn("proxy.revision", notes)
+
+
+class Guards(unittest.TestCase):
+    def test_a_proxy_reaches_only_the_beanstalkd_port_of_its_own_shard(self) -> None:
+        values = {**SECURED, **ON, "networkPolicy": {"clients": CLIENTS}, "commonLabels": {"app.kubernetes.io/name": "trellis"}}
+        labels = proxy_pod(values)["metadata"]["labels"]
+        self.assertEqual(ports_open_to(render(values)["NetworkPolicy/trellis"], labels), {"beanstalk"})
+        other_shard = render(values | {"groups": ["trellis"]}, release="trellis-b")["NetworkPolicy/trellis-b"]
+        self.assertEqual(ports_open_to(other_shard, labels), set())
+
+    def test_only_the_nodes_clients_reach_a_proxy(self) -> None:
+        manifests = render(ON | {"networkPolicy": {"clients": CLIENTS, "admin": []}})
+        policy = manifests["NetworkPolicy/trellis-proxy"]
+        self.assertTrue(selects(policy["spec"]["podSelector"], manifests[DAEMON_SET]["spec"]["template"]["metadata"]["labels"]))
+        self.assertEqual(policy["spec"]["ingress"], [{"ports": [{"port": "beanstalk"}], "from": CLIENTS}])
+        self.assertEqual(ports_open_to(render(ON)["NetworkPolicy/trellis-proxy"], {}), {"beanstalk"})
+
+    def test_guards_that_a_proxy_would_bypass_are_refused(self) -> None:
+        secret = {"secretKeyRef": {"name": "a", "key": "b"}}
+        refused: list[Json] = [
+            {"tls": SECURED["tls"] | {"required": True}},
+            {"tls": SECURED["tls"] | {"required": True}, "config": {"listen": ["0.0.0.0"]}},
+            {"config": {"listen_auth": "all"}},
+            {"config": {"listen_auth": "remote"}},
+            {"config": {"listen_allow": ["10.0.0.0/8"]}},
+            {"config": {"listen": ["tls:0.0.0.0:11304"]}},
+            {"config": {"listen": ["127.0.0.1", "tls:[::]:11300"]}},
+            {"env": [{"name": "TRELLIS_LISTEN", "value": "[::1]:11300,tls:0.0.0.0:11304"}]},
+            {"env": [{"name": "TRELLIS_LISTEN_AUTH", "value": "all"}]},
+            {"env": [{"name": "TRELLIS_listen_auth", "value": "all"}]},
+            {"env": [{"name": "TRELLIS_LISTEN_AUTH", "value": "$(MODE)"}]},
+            {"env": [{"name": "TRELLIS_LISTEN_AUTH", "valueFrom": secret}]},
+            {"env": [{"name": "TRELLIS_LISTEN_ALLOW", "value": "::1"}]},
+        ]
+        for values in refused:
+            with self.subTest(values), self.assertRaisesRegex(RefusedError, "sidecar"):
+                render(SECURED | ON | values)
+
+    def test_an_open_plaintext_port_is_accepted(self) -> None:
+        for listen in (["::"], ["tls:[::]:11304", "[::]:11300"], "0.0.0.0:11300,tls:0.0.0.0:11304"):
+            render(SECURED | ON | {"config": {"listen": listen, "listen_auth": "none", "listen_allow": []}})
+
+    def test_a_proxy_is_as_restricted_as_a_node_and_has_none_of_its_credentials(self) -> None:
+        manifests = render(SECURED | ON | {"env": [{"name": "TRELLIS_TOKEN", "value": "secret"}]})
+        proxy, node = (manifests[name]["spec"]["template"]["spec"] for name in (DAEMON_SET, "StatefulSet/trellis"))
+        self.assertEqual(proxy["securityContext"], node["securityContext"])
+        self.assertEqual(proxy["containers"][0]["securityContext"], node["containers"][0]["securityContext"])
+        self.assertNotEqual(proxy["serviceAccountName"], node["serviceAccountName"])
+        self.assertNotRegex(str(proxy), "host[NP]|volumes|'env'")
