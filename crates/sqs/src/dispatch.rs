@@ -40,7 +40,7 @@ pub(crate) async fn route(cx: &Context<'_>, body: &Bytes) -> RawResponse {
         ..cx.to_forwarded()
     };
     let forwarding = Forwarding {
-        no_messages: receive::no_messages,
+        wait_field: "WaitTimeSeconds",
         local: cx.local,
         caller: cx.caller,
         raw,

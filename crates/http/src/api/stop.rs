@@ -6,14 +6,18 @@
 use std::sync::{Arc, OnceLock};
 
 use axum::{
+    body::{Bytes, HttpBody as _, to_bytes},
     extract::{ConnectInfo, Request, State},
     http::{HeaderValue, StatusCode, header},
     middleware::Next,
     response::Response,
 };
-use trellis_node::Node;
+use trellis_node::{Node, OpenRequest};
 
 use crate::listener::Connection;
+
+/// A response of this size fits into the smallest send buffer.
+const IMMEDIATE_BYTES_MAX: u64 = 2 * 1024;
 
 /// The state of [`track_request`].
 #[derive(Clone)]
@@ -32,7 +36,7 @@ pub(crate) async fn track_request(
     next: Next,
 ) -> Response {
     let is_read = (tracker.is_read)(&request);
-    let _open = tracker
+    let open = tracker
         .node
         .get()
         .map(|node| node.data_plane().open_request(is_read));
@@ -47,5 +51,33 @@ pub(crate) async fn track_request(
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
     }
-    response
+    match open {
+        Some(open) => hold_until_sent(response, open).await,
+        None => response,
+    }
+}
+
+/// Keeps the request open until the last byte of a large response is in the socket. hyper takes a
+/// body at once, and drops its bytes as it writes them.
+async fn hold_until_sent(response: Response, open: OpenRequest) -> Response {
+    let length = response.body().size_hint().exact();
+    if length.is_none_or(|length| length <= IMMEDIATE_BYTES_MAX) {
+        return response;
+    }
+    let (head, body) = response.into_parts();
+    // A body of a known length is in memory, so reading it neither waits nor fails.
+    let bytes = to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let body = Bytes::from_owner(UnsentBody { bytes, _open: open });
+    Response::from_parts(head, body.into())
+}
+
+struct UnsentBody {
+    bytes: Bytes,
+    _open: OpenRequest,
+}
+
+impl AsRef<[u8]> for UnsentBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }

@@ -8,7 +8,8 @@ use super::{DataPlane, DrainGuard};
 use crate::OpenSessionError;
 
 /// How long a forwarded pull may go on after this node has begun to drain. One that takes longer is
-/// waiting for messages, so its leases are provisional, and canceling it hides none (ADR 0025).
+/// almost always waiting for messages. Canceling it earlier could lose a response that is on its
+/// way.
 const FORWARDED_PULL_GRACE: Duration = Duration::from_secs(2);
 
 /// An HTTP request. A stop waits until this is dropped.
@@ -62,7 +63,7 @@ impl DataPlane {
         Ok(())
     }
 
-    /// Resolves when a forwarded pull that starts now should end without messages, so that its
+    /// Resolves when a forwarded pull that starts now should stop waiting, so that its
     /// client moves to another node.
     pub async fn wait_until_pull_must_end(&self) {
         let mut stopping = self.0.stopping.subscribe();

@@ -4,19 +4,23 @@
 //! may have been lost between the groups, this node reports an incident, so that the affected
 //! deliveries do not count as failures (ADR 0015).
 
-use std::time::{Duration, Instant};
+use std::{
+    future::pending,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use serde_json::{Map, Value};
 use tokio::time::sleep;
 use trellis_api::{
     Code, Operation as _, Params, Problem, RawRequest, RawResponse, Request, Route,
-    delivery::{Lease, PulledMessages, Release, Settle},
+    delivery::{Lease, Release, Settle},
     fields::parse_json,
-    json_response, parse_response,
+    parse_response,
     routes::{self, OperationId},
 };
-use trellis_node::{ForwardError, ForwardedResponse, SubmitError};
+use trellis_node::{ForwardError, ForwardedResponse, Node, SubmitError};
 use trellis_types::{GroupId, TubeName};
 
 use super::link;
@@ -99,13 +103,7 @@ impl AuthorizedRequest<'_> {
             raw,
             kind,
             queue,
-            no_messages: || {
-                json_response(&PulledMessages {
-                    messages: Vec::new(),
-                    paused: false,
-                    replayed: false,
-                })
-            },
+            wait_field: "wait_s",
         }
     }
 }
@@ -134,8 +132,8 @@ pub struct Forwarding<'a> {
     pub kind: RequestKind,
     /// The queue whose share of the memory budget the response uses.
     pub queue: &'a str,
-    /// Builds the response to a pull that has found no message.
-    pub no_messages: fn() -> RawResponse,
+    /// The field of a pull's JSON body that says how many seconds it may wait.
+    pub wait_field: &'static str,
 }
 
 impl Forwarding<'_> {
@@ -182,7 +180,6 @@ impl Forwarding<'_> {
     }
 
     async fn forward(&self, group: GroupId) -> Result<(RawResponse, u64), Problem> {
-        let request = link::encode_request(self.caller, self.raw);
         let queue = TubeName::parse(self.queue.as_bytes()).ok();
         let node = self.local.node()?;
         let is_pull = self.kind == RequestKind::Pull;
@@ -190,15 +187,7 @@ impl Forwarding<'_> {
             let admission = node.data_plane().may_forward_write(is_pull);
             admission.map_err(|refusal| command_problem(SubmitError::from(refusal)))?;
         }
-        let groups = node.groups();
-        let incoming = tokio::select! {
-            biased;
-            incoming = groups.forward(group, request) => incoming,
-            () = node.data_plane().wait_until_pull_must_end(), if is_pull => {
-                return Ok(((self.no_messages)(), 0));
-            }
-        };
-        let incoming = match incoming {
+        let incoming = match self.send(node, group).await {
             Ok(incoming) => incoming,
             Err(error) => {
                 // A settlement or a lease may have been lost between the groups
@@ -234,6 +223,40 @@ impl Forwarding<'_> {
             return Ok((Problem::new(Code::RouteNotFound, detail).into(), version));
         }
         Ok((response, version))
+    }
+
+    /// Sends the request to `group`. If this node drains, it ends the wait of a pull by repeating
+    /// the pull without one. With an idempotency key, that also returns what the first attempt has
+    /// leased.
+    async fn send(&self, node: &Node, group: GroupId) -> Result<ForwardedResponse, ForwardError> {
+        let groups = node.groups();
+        let replacement = async {
+            node.data_plane().wait_until_pull_must_end().await;
+            match self.without_wait() {
+                Some(pull) => pull,
+                None => pending().await,
+            }
+        };
+        let pull = tokio::select! {
+            biased;
+            result = groups.forward(group, link::encode_request(self.caller, self.raw)) => return result,
+            pull = replacement, if self.kind == RequestKind::Pull => pull,
+        };
+        Box::pin(groups.forward(group, link::encode_request(self.caller, &pull))).await
+    }
+
+    /// Returns the pull with a wait of 0, unless it has that already.
+    fn without_wait(&self) -> Option<RawRequest> {
+        let mut fields: Map<String, Value> = parse_json(&self.raw.body).ok()?;
+        let wait = fields.insert(self.wait_field.to_owned(), 0.into());
+        if wait == Some(0.into()) {
+            return None;
+        }
+        let body = serde_json::to_vec(&fields).ok()?.into();
+        Some(RawRequest {
+            body,
+            ..self.raw.clone()
+        })
     }
 
     /// Receives the response to a pull and confirms its provisional leases, or releases the leases

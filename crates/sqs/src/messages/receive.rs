@@ -166,13 +166,6 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
     Ok(response.map(|body| leased.permit.attach(body)))
 }
 
-/// Returns the response to a receive that has found no message.
-pub(crate) fn no_messages() -> RawResponse {
-    response::encode(&Received {
-        messages: Vec::new(),
-    })
-}
-
 /// Returns the leases in a response that no earlier response has delivered. They are parsed from
 /// the body, because another group may have built the response.
 pub(crate) fn new_leases_in(response: &RawResponse) -> Vec<Lease> {

@@ -56,3 +56,13 @@ fn forwarded_requests_leave_a_node_that_has_lost_its_majority() {
 fn only_a_client_with_a_job_prolongs_a_drain_with_shards() {
     scripted::only_a_client_with_a_job_prolongs_a_drain_with_shards();
 }
+
+#[test]
+fn a_stop_hides_no_message_of_a_slow_forwarded_pull() {
+    scripted::a_stop_hides_no_message_of_a_slow_forwarded_pull();
+}
+
+#[test]
+fn a_stop_waits_until_a_response_is_sent() {
+    scripted::a_stop_waits_until_a_response_is_sent();
+}

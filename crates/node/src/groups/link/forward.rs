@@ -251,7 +251,7 @@ pub(super) async fn serve_request(
             .map_err(|refusal| Status::resource_exhausted(refusal.to_string()))?;
     }
     let api = api(groups)?;
-    let _drain_guard = groups.data_plane.drain_guard();
+    let drain_guard = groups.data_plane.drain_guard();
     let response = api.serve_request(request).await;
     let routing = groups.routing();
     let routing_version = routing.map_or(0, |(_, table)| table.version);
@@ -259,7 +259,12 @@ pub(super) async fn serve_request(
         routing_version,
         ..response
     });
-    Ok(stream::iter(chunks.map(Ok)).boxed())
+    // The transport takes each chunk only when it can send it.
+    let hold_drain = move |chunk| {
+        let _until_sent = &drain_guard;
+        Ok(chunk)
+    };
+    Ok(stream::iter(chunks.map(hold_drain)).boxed())
 }
 
 /// Returns the API for forwarded requests. A node that is not ready, is slow or drains refuses

@@ -17,6 +17,7 @@ use trellis_node::Node;
 pub use self::clients::{
     a_pull_that_commits_after_its_error_hides_no_message,
     a_stop_answers_forwarded_requests_and_closes_their_connections,
+    a_stop_hides_no_message_of_a_slow_forwarded_pull, a_stop_waits_until_a_response_is_sent,
     forwarded_requests_leave_a_node_that_has_lost_its_majority,
     only_a_client_with_a_job_prolongs_a_drain_with_shards,
 };

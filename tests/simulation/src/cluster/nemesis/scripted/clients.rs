@@ -75,32 +75,47 @@ fn connect(
     async { BufReader::new(connecting.await.expect("a reply").expect("a connection")) }
 }
 
-/// Starts a request that asks to keep its connection.
-fn start_request(world: &mut World, host: usize, line: &str, body: &str) -> JoinHandle<Response> {
+/// Returns a request that asks to keep its connection.
+fn request_text(line: &str, headers: &str, body: &str) -> String {
     let length = body.len();
-    let text =
-        format!("{line} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n{body}");
+    format!("{line} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n{headers}\r\n{body}")
+}
+
+async fn read_response(stream: &mut BufReader<Socket>) -> Option<Response> {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        if stream.read_line(&mut head).await.ok()? == 0 {
+            return None;
+        }
+    }
+    let length = head
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: "))?;
+    let mut body = vec![0; length.parse().ok()?];
+    stream.read_exact(&mut body).await.ok()?;
+    let body = String::from_utf8(body).ok()?;
+    Some(Response { head, body })
+}
+
+fn start_request_with(
+    world: &mut World,
+    host: usize,
+    line: &str,
+    headers: &str,
+    body: &str,
+) -> JoinHandle<Response> {
+    let text = request_text(line, headers, body);
     let connecting = connect(world, host, Port::Api);
     let exchange = async move {
         let mut stream = connecting.await;
         stream.write_all(text.as_bytes()).await.ok()?;
-        let mut head = String::new();
-        while !head.ends_with("\r\n\r\n") {
-            stream
-                .read_line(&mut head)
-                .await
-                .ok()
-                .filter(|bytes| *bytes > 0)?;
-        }
-        let length = head
-            .lines()
-            .find_map(|line| line.strip_prefix("content-length: "))?;
-        let mut body = vec![0; length.parse().ok()?];
-        stream.read_exact(&mut body).await.ok()?;
-        let body = String::from_utf8(body).ok()?;
-        Some(Response { head, body })
+        read_response(&mut stream).await
     };
     world.spawn_client(async { exchange.await.unwrap_or_default() })
+}
+
+fn start_request(world: &mut World, host: usize, line: &str, body: &str) -> JoinHandle<Response> {
+    start_request_with(world, host, line, "", body)
 }
 
 fn request(world: &mut World, host: usize, line: &str, body: &str) -> Response {
@@ -214,6 +229,72 @@ pub fn a_stop_answers_forwarded_requests_and_closes_their_connections() {
     request(&mut world, 1, "GET /v1/queues", "");
     let took_ms = stop(&mut world, 1, Duration::from_secs(30));
     assert!(took_ms < 2_000, "{took_ms} ms");
+}
+
+/// A pull with an idempotency key waits for a slow commit, which takes longer than its node lets a
+/// long poll go on.
+pub fn a_stop_hides_no_message_of_a_slow_forwarded_pull() {
+    for headers in ["", "idempotency-key: once\r\n"] {
+        let mut world = start_two_shards();
+        request(
+            &mut world,
+            0,
+            "POST /v1/queues/far/messages",
+            r#"{"body": 1}"#,
+        );
+        let hold_syncs = |world: &World, is_held| {
+            FAR_HOSTS
+                .into_iter()
+                .for_each(|host| world.hosts[host].dir.log.hold_syncs(is_held));
+        };
+        hold_syncs(&world, true);
+        let body = r#"{"timeout_s": 3600, "wait_s": 20}"#;
+        let pull = start_request_with(&mut world, 0, "POST /v1/queues/far/pull", headers, body);
+        world.run_until(100, |_| false);
+        world.hosts[0]
+            .spawn(|node| async move { node.cluster().finish_work(Duration::from_secs(30)).await });
+        world.run_until(2_600, |_| false);
+        hold_syncs(&world, false);
+        let first = world.join(READY_TIMEOUT_MS, pull).expect("a response");
+        assert!(first.has_status(200), "{first:?}");
+
+        let second = request(
+            &mut world,
+            1,
+            "POST /v1/queues/far/pull",
+            r#"{"wait_s": 1}"#,
+        );
+        let deliveries =
+            [&first, &second].map(|response| response.body.matches("lease_id").count());
+        assert_eq!(deliveries.iter().sum::<usize>(), 1, "{first:?} {second:?}");
+    }
+}
+
+/// The client starts to read a large response only after the time for load balancers.
+pub fn a_stop_waits_until_a_response_is_sent() {
+    let mut world = start_one_shard(NODE_LEASE);
+    request(&mut world, 0, "PUT /v1/queues/orders", "{}");
+    let message = format!(r#"{{"body": "{}"}}"#, "x".repeat(60_000));
+    for _ in 0..16 {
+        let sent = request(&mut world, 0, "POST /v1/queues/orders/messages", &message);
+        assert!(sent.has_status(200), "{sent:?}");
+    }
+    let connecting = connect(&world, 0, Port::Api);
+    let pull = world.spawn_client(async move {
+        let mut stream = connecting.await;
+        let text = request_text("POST /v1/queues/orders/pull", "", r#"{"max": 16}"#);
+        stream.write_all(text.as_bytes()).await.ok()?;
+        tokio::time::sleep(Duration::from_secs(8)).await;
+        read_response(&mut stream).await
+    });
+    world.run_until(500, |_| false);
+    let took_ms = stop(&mut world, 0, Duration::from_secs(30));
+    assert!((7_500..10_000).contains(&took_ms), "{took_ms} ms");
+    let response = world
+        .join(READY_TIMEOUT_MS, pull)
+        .flatten()
+        .expect("a whole response");
+    assert_eq!(response.body.matches("lease_id").count(), 16);
 }
 
 /// Each node of shard 1 loses its peers in turn, while shard 0 still reaches it.
