@@ -23,6 +23,7 @@ use crate::workload::schedule::SCHEDULE;
 pub use assemble::HistoryError;
 use fault::{Exposure, Fault};
 pub(crate) use periods::Period;
+pub(crate) use planned::{Disturbance, DisturbanceKind};
 
 /// The numbers of the faults that drain their nodes: `SIGTERM`, a change of members, a rolling
 /// restart, an upgrade and a removal.
@@ -170,7 +171,27 @@ impl Run {
             return true;
         }
         let node_group = self.groups.group_of(self.client_and_node(op).1);
-        let mut involved = match &op.call {
+        self.groups_of_tubes_and_jobs(op)
+            .into_iter()
+            .all(|group| Some(group) == node_group)
+    }
+
+    /// Returns the groups on which `op` depends, including that of its node. That may be any group
+    /// behind a proxy or load balancer.
+    pub(crate) fn groups_needed_by(&self, op: &Operation) -> Vec<GroupId> {
+        let node_group = self.groups.group_of(self.client_and_node(op).1);
+        let is_direct = self.connections[&op.connection].direct_node().is_some();
+        // A reserve also asks the groups in which the client has jobs.
+        match node_group {
+            Some(group) if is_direct && !op.has_jobs => {
+                [self.groups_of_tubes_and_jobs(op), vec![group]].concat()
+            }
+            _ => self.groups.all().to_vec(),
+        }
+    }
+
+    fn groups_of_tubes_and_jobs(&self, op: &Operation) -> Vec<GroupId> {
+        match &op.call {
             // A reserve involves the owners of all watched tubes, whichever job it got.
             Call::Reserve { tubes, .. } => {
                 let owners = tubes.iter().flat_map(|tube| self.groups.owners(tube));
@@ -178,8 +199,6 @@ impl Run {
             }
             _ => self.groups.involved(op),
         }
-        .into_iter();
-        involved.all(|group| Some(group) == node_group)
     }
 
     /// Returns the number of the client that sent `op`, and the name of the node that received it.

@@ -3,7 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{CLOCK_STEP, DRAIN_FAULTS, Run, fault::Fault, recovery_time};
+use trellis_types::GroupId;
+
+use super::{
+    CLOCK_STEP, DRAIN_FAULTS, Run,
+    fault::{Effect, Fault},
+    recovery_time,
+};
 use crate::{history::Nanos, workload::schedule::SCHEDULE};
 
 /// The numbers of the planned operations that stop no node: frequent snapshots, the placement of a
@@ -13,26 +19,58 @@ const ONLINE_OPERATIONS: [u32; 3] = [45, 57, 67];
 /// The number of the record of a node's downtime.
 const DOWNTIME: u32 = 0;
 
-impl Run {
-    /// Returns the periods in which the cluster was not healthy, each with the time to recover from
-    /// it, in order of their start.
-    pub(crate) fn unhealthy_periods(&self) -> Vec<(Nanos, Nanos)> {
-        let recovery = recovery_time(self.node_lease());
-        let faults = self.faults.iter().filter(|fault| self.is_unhealthy(fault));
-        let mut periods: Vec<_> = faults
-            .map(|fault| (fault.from, fault.to.saturating_add(recovery)))
-            .collect();
-        periods.sort_unstable();
-        periods
+/// A period in which a fault, the recovery from it, or a planned stop may affect clients.
+pub(crate) struct Disturbance {
+    pub(crate) kind: DisturbanceKind,
+    pub(crate) from: Nanos,
+    pub(crate) to: Nanos,
+    /// The groups of the affected nodes. It is empty if the fault names no node.
+    groups: Vec<GroupId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DisturbanceKind {
+    PlannedStop,
+    /// A fault between clients and their node. It delays replies, but causes no error.
+    ClientNetwork,
+    Fault,
+}
+
+impl Disturbance {
+    pub(crate) fn affects(&self, groups: &[GroupId]) -> bool {
+        self.groups.is_empty() || self.groups.iter().any(|group| groups.contains(group))
     }
 
-    /// Whether a node was stopped as planned at some time in this period.
-    pub(crate) fn had_planned_stop(&self, from: Nanos, to: Nanos) -> bool {
-        let mut stops = self
-            .faults
-            .iter()
-            .filter(|fault| self.is_planned_stop(fault));
-        stops.any(|fault| fault.overlaps(from, to))
+    pub(crate) fn overlaps(&self, from: Nanos, to: Nanos) -> bool {
+        self.from <= to && from <= self.to
+    }
+}
+
+impl Run {
+    /// Returns the disturbances in order of their start.
+    pub(crate) fn disturbances(&self) -> Vec<Disturbance> {
+        let recovery = recovery_time(self.node_lease());
+        let mut disturbances = Vec::new();
+        for fault in &self.faults {
+            let recovered_at = fault.to.saturating_add(recovery);
+            let (kind, to) = if Effect::of(fault.number) == Some(Effect::Disconnection) {
+                (DisturbanceKind::ClientNetwork, recovered_at)
+            } else if self.is_unhealthy(fault) {
+                (DisturbanceKind::Fault, recovered_at)
+            } else if self.is_planned_stop(fault) {
+                (DisturbanceKind::PlannedStop, fault.to)
+            } else {
+                continue;
+            };
+            disturbances.push(Disturbance {
+                kind,
+                from: fault.from,
+                to,
+                groups: fault.groups.clone(),
+            });
+        }
+        disturbances.sort_by_key(|disturbance| disturbance.from);
+        disturbances
     }
 
     fn is_unhealthy(&self, fault: &Fault) -> bool {
@@ -53,19 +91,36 @@ impl Run {
         is_drain(fault) || (fault.number == DOWNTIME && self.faults.iter().any(has_caused_it))
     }
 
-    /// Whether `stop` may leave a group without a majority, because another of its nodes is stopped
-    /// at the same time, or because it has fewer than three.
+    /// Whether `stop` may leave a group without a majority, together with the other nodes that are
+    /// down meanwhile.
     fn may_take_majority(&self, stop: &Fault) -> bool {
-        stop.groups.iter().any(|group| {
-            let is_member = |node: &&String| self.groups.group_of(node) == Some(*group);
-            let concurrent = self
-                .faults
-                .iter()
-                .filter(|other| other.number == DOWNTIME && other.overlaps(stop.from, stop.to));
-            let stopped = concurrent.flat_map(|other| &other.nodes).chain(&stop.nodes);
-            let stopped: BTreeSet<_> = stopped.filter(is_member).collect();
-            let layout = self.header.groups.get(usize::from(group.0));
-            stopped.len() > 1 || layout.is_some_and(|layout| layout.nodes.len() < 3)
-        })
+        // A rolling restart is one record for all its nodes. Their downtimes are judged instead.
+        let ([node], [group]) = (&stop.nodes[..], &stop.groups[..]) else {
+            return false;
+        };
+        let concurrent = self.faults.iter().filter(|other| {
+            other.number == DOWNTIME
+                && other.groups == [*group]
+                && other.overlaps(stop.from, stop.to)
+        });
+        let stopped: BTreeSet<_> = concurrent
+            .flat_map(|other| &other.nodes)
+            .chain([node])
+            .collect();
+        2 * stopped.len() >= self.member_count(*group)
+    }
+
+    /// A history that does not list the members has three.
+    fn member_count(&self, group: GroupId) -> usize {
+        let layout = self.header.groups.get(usize::from(group.0));
+        let members = self
+            .header
+            .progress
+            .as_ref()
+            .map(|progress| &progress.members);
+        layout
+            .map(|layout| &layout.nodes)
+            .or(members)
+            .map_or(3, Vec::len)
     }
 }

@@ -8,6 +8,8 @@ use trellis_checker::{
 use crate::fixture::{Fixture, delete, reserve};
 
 const SIGTERM: u32 = 8;
+const ROLLING_RESTART: u32 = 43;
+const CLIENT_CUT: u32 = 16;
 const FREEZE: u32 = 6;
 const TRANSFER: u32 = 67;
 
@@ -31,6 +33,12 @@ fn an_error_needs_a_recent_fault() {
     fail_at(&mut with_restart(FREEZE), 3_500).assert_passes();
     fail_at(&mut with_restart(FREEZE), 500).assert_violates(I26);
     fail_at(&mut with_restart(FREEZE), 12_000).assert_violates(I26);
+    let mut client_cut = Fixture::new();
+    fail_at(
+        client_cut.fault_of(CLIENT_CUT, &["n1"], 1_000, 4_000),
+        3_500,
+    )
+    .assert_violates(I26);
 }
 
 #[test]
@@ -38,6 +46,10 @@ fn a_planned_operation_excuses_an_error_only_if_it_takes_the_majority() {
     fail_at(&mut with_restart(SIGTERM), 3_500).assert_violates(I26);
     let mut transfer = Fixture::new();
     fail_at(transfer.fault_of(TRANSFER, &["n2"], 1_000, 4_000), 3_500).assert_violates(I26);
+
+    let mut rolling = with_restart(SIGTERM);
+    rolling.fault_of(ROLLING_RESTART, &["n1", "n2", "n3"], 0, 9_000);
+    fail_at(&mut rolling, 3_500).assert_violates(I26);
 
     let mut two_stops = with_restart(SIGTERM);
     fail_at(two_stops.fault_of(SIGTERM, &["n3"], 3_200, 5_000), 3_500).assert_passes();

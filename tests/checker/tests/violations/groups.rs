@@ -176,7 +176,8 @@ fn no_node_replies_for_a_group_without_a_majority() {
     let poll = || reserve_from(&["t", "u"], 0);
     replied(poll(), Reply::TimedOut).assert_violates(G4);
     replied(poll(), Reply::InternalError).assert_passes();
-    replied(reserve_from(&["t"], 0), Reply::TimedOut).assert_passes();
+    replied(peek(1), Reply::InternalError).assert_violates(I26);
+    replied(reserve_from(&["t"], 1), Reply::TimedOut).assert_passes();
     replied(peek(GROUP_1_FIRST_ID), Reply::NotFound).assert_violates(G4);
     replied(peek(1), Reply::NotFound).assert_passes();
 }
