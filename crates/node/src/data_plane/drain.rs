@@ -17,6 +17,10 @@ use crate::{
 /// the drain.
 const ARRIVAL_GAP: Duration = Duration::from_secs(1);
 
+/// A node that has served no HTTP write for this long before its drain is assumed to have no HTTP
+/// clients. A slow producer behind a load balancer reaches each node only now and then.
+const HTTP_CLIENT_GAP: Duration = Duration::from_secs(60);
+
 /// Makes a drain wait until this guard is dropped. It stands for a client whose work is not visible
 /// in this node's sessions, such as a worker that consumes another group's queue. The drain still
 /// ends at its timeout, and a single node ignores guards after the quiet period.
@@ -105,7 +109,7 @@ impl NodeContext {
         // Clients that keep their connections arrive only after this node has closed them, so a gap
         // between their requests says nothing about the load balancer.
         let has_http_clients =
-            last_request.is_some_and(|at| drain.started_at < at + LOAD_BALANCER_DELAY);
+            last_request.is_some_and(|at| drain.started_at < at + HTTP_CLIENT_GAP);
         let has_arrivals = last_arrival.is_some_and(|at| time::since(at) < ARRIVAL_GAP);
         !self.is_single_node()
             && time::since(drain.started_at) < LOAD_BALANCER_DELAY

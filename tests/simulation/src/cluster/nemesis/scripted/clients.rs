@@ -229,6 +229,19 @@ pub fn a_stop_answers_forwarded_requests_and_closes_their_connections() {
     request(&mut world, 1, "GET /v1/queues", "");
     let took_ms = stop(&mut world, 1, Duration::from_secs(30));
     assert!(took_ms < 2_000, "{took_ms} ms");
+
+    world.start(1);
+    wait_until_all_ready(&mut world);
+    // A slow producer may come back before its load balancer has reacted.
+    request(
+        &mut world,
+        2,
+        "POST /v1/queues/far/messages",
+        r#"{"body": 1}"#,
+    );
+    world.run_until(20_000, |_| false);
+    let took_ms = stop(&mut world, 2, Duration::from_secs(30));
+    assert!(took_ms >= 5_000, "{took_ms} ms");
 }
 
 /// A pull with an idempotency key waits for a slow commit, which takes longer than its node lets a
