@@ -1,19 +1,21 @@
 #!/usr/bin/env python3
 """Tests the chart on a real Kubernetes cluster. `make k8s-check` runs it.
 
-It needs kubectl, Helm 3.18 or later, jq, openssl, and three machines that can pull the images. Use a test cluster: the tests
+It needs kubectl, Helm 3.18 or later, jq, openssl, pip, and three machines that can pull the images. Use a test cluster: the tests
 cordon, taint and drain machines. They create namespaces, and delete them afterwards. Environment variables:
 
   IMAGE         the image to test, such as registry.example/trellis:0.8.0
-  OLD_IMAGE     the previous release's image; needed for the upgrades from it
+  OLD_IMAGE     the previous release's image; needed for the upgrades from it, and for proxy_service
   CLIENT_IMAGE  an image with python3
   TEST_IMAGE    an image with sh, nc and wget
   RCLONE_IMAGE  an image with rclone, sh, sort and tail
   S3_IMAGE      an image with SeaweedFS's weed
   CLIENTS       the number of producers on each queue (2); there are twice as many workers
   STORIES       the names of the tests to run, instead of all
-  POWER_OFF     a command that switches off the machine {node}, or number {n}; needed for power_cut and proxy_sidecar
+  POWER_OFF     a command that switches off the machine {node}, or number {n}; needed for power_cut and the proxy's tests
   POWER_ON      a command that switches it on again
+  CUT_OFF       a command that silently drops all traffic of that machine; needed for proxy_service
+  RECONNECT     a command that ends this
   VALUES        more arguments for `helm install`
   HELM          the command to use instead of helm
   ON            a prefix for kubectl and helm commands
@@ -28,7 +30,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from k8s import changes, disasters, failures, installations, previous, shards, sidecar, teams
+from k8s import changes, disasters, failures, installations, previous, proxies, shards, sidecar, teams
 from k8s.clients import Load, no_http_errors, report_loads, start_loads
 from k8s.commands import CheckError
 from k8s.release import Release, machines, namespace, volumes_can_grow
@@ -72,6 +74,7 @@ STANDALONE: list[Test] = [
     installations.subchart,
     installations.kustomized,
     sidecar.proxy_sidecar,
+    proxies.proxy_service,
     teams.two_teams,
     disasters.restore,
     disasters.restore_from_outside,
@@ -87,6 +90,7 @@ STANDALONE: list[Test] = [
 NEEDS: dict[Test, str] = {
     failures.power_cut: "POWER_OFF",
     sidecar.proxy_sidecar: "POWER_OFF",
+    proxies.proxy_service: "OLD_IMAGE POWER_OFF CUT_OFF",
     previous.from_previous_release: "OLD_IMAGE",
     previous.from_two_machines: "OLD_IMAGE",
 }
@@ -135,8 +139,8 @@ def selected_tests() -> list[Test]:
         sys.exit(f"unknown test: {', '.join(unknown)}; the tests are {', '.join(known)}")
     tests = []
     for test in map(known.__getitem__, names):
-        if test in NEEDS and not os.environ.get(NEEDS[test]):
-            print(f"{test.__name__}: SKIPPED, because {NEEDS[test]} is not set")
+        if unset := [variable for variable in NEEDS.get(test, "").split() if not os.environ.get(variable)]:
+            print(f"{test.__name__}: SKIPPED, because {unset[0]} is not set")
         elif test is installations.tainted_machine and len(machines()) < 4:
             print(f"{test.__name__}: SKIPPED, because it needs four machines")
         elif test is changes.larger_volumes and not volumes_can_grow():

@@ -27,9 +27,11 @@ def tally(events: list[Event], wanted: str) -> str:
     return ", ".join(f"{count} {what}" for what, count in counts.most_common())
 
 
-def start_pod(release: Release, name: str, script: Path, *arguments: str, tube: str = "load", **spec: Any) -> None:
-    """Runs Python with these arguments. The script is in /scripts. `spec` has further fields of the pod."""
-    release.create("ConfigMap", name, data={script.name: script.read_text()})
+def start_pod(
+    release: Release, name: str, script: Path, *arguments: str, tube: str = "load", modules: dict[str, str] | None = None, **spec: Any
+) -> None:
+    """Runs Python with these arguments. The script and the files in `modules` are in /scripts. `spec` has further fields of the pod."""
+    release.create("ConfigMap", name, data={script.name: script.read_text(), **(modules or {})})
     container = {
         "image": os.environ.get("CLIENT_IMAGE", "docker.io/library/python:3.13-alpine"),
         "command": ["python3", "-u", *arguments],
@@ -65,7 +67,7 @@ class Client:
 class Load:
     """Producers and workers. The script prints one line for each put, delivery and error."""
 
-    def __init__(self, release: Release, name: str, script: str, address: str, tube: str = "load", **spec: object) -> None:
+    def __init__(self, release: Release, name: str, script: str, address: str, tube: str = "load", **spec: Any) -> None:
         self.release = release
         self.name = name
         self.script = script

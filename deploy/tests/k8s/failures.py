@@ -90,15 +90,20 @@ def power_cut(release: Release) -> None:
     pods = json.loads(release.kubectl("get", "pods", "--output=json"))["items"]
     spared = {pod["spec"]["nodeName"] for pod in pods if pod["metadata"]["name"] in ("plain", "managed")}
     victim, node = next((name, pod["spec"]["nodeName"]) for name, pod in release.pods().items() if pod["spec"]["nodeName"] not in spared)
+    lose_machine(release, victim, node, "POWER_OFF", "POWER_ON")
+
+
+def lose_machine(release: Release, victim: str, node: str, fault: str, repair: str) -> None:
+    """Makes a pod the leader, and runs the commands of two environment variables for its machine."""
     if release.leader() != victim:
         release.trellis(victim, "member", "transfer-leader", victim)
 
     def switch(variable: str) -> None:
         subprocess.run(shlex.split(os.environ[variable].format(node=node, n=re.sub(r"\D", "", node))), check=True)
 
-    switch("POWER_OFF")
+    switch(fault)
     try:
         wait("the other two nodes to continue", lambda: (len(ready := release.ready()) == 2 and victim not in ready, ready))
     finally:
-        switch("POWER_ON")
+        switch(repair)
     release.wait_healthy()
