@@ -12,6 +12,8 @@ from events import ADDRESS, JOB_SECONDS, TUBE, report
 
 HOST, PORT = ADDRESS.rsplit(":", 1)
 WATCHED = [TUBE, *os.environ.get("OTHER_TUBES", "").split()]
+BATCH_SIZE = 10
+BATCH_SECONDS = 0.5
 
 
 def connect() -> greenstalk.Client:
@@ -42,25 +44,27 @@ def work() -> None:
 
 
 def work_ahead() -> None:
-    """Reserves the next job before it deletes the previous one, and so nearly always holds a job."""
+    """Reserves the next batch before it deletes the previous one. It nearly always holds jobs, and finds more ready."""
     client = connect()
-    finished = None
+    finished: list[greenstalk.Job] = []
     while True:
-        job = None
+        batch: list[greenstalk.Job] = []
         try:
             with contextlib.suppress(greenstalk.TimedOutError):
-                job = client.reserve(timeout=1 if finished else 5)
-            if finished:
-                client.delete(finished)
+                while len(batch) < BATCH_SIZE:
+                    batch.append(client.reserve(timeout=0 if finished or batch else 5))
+            for job in finished:
+                client.delete(job)
         except OSError as error:
-            if finished:
+            if finished or batch:
                 report("error", f"disconnected with a job: {error!r}")
             client = reconnect()
-            job = None
-        if job:
+            batch = []
+        for job in batch:
             report("run", job.body)
-            time.sleep(JOB_SECONDS)
-        finished = job
+        if batch:
+            time.sleep(BATCH_SECONDS)
+        finished = batch
 
 
 def idle() -> None:

@@ -5,6 +5,7 @@ import itertools
 import json
 import sys
 import time
+import urllib.request
 
 import websockets.exceptions
 import websockets.sync.client
@@ -30,6 +31,7 @@ def work_until_closed() -> None:
 
 
 def work() -> None:
+    urllib.request.urlopen(f"http://{ADDRESS}/queue/createqueue.json?queue={TUBE}&requestid=0", b"").close()
     while True:
         try:
             work_until_closed()

@@ -141,7 +141,6 @@ pub(super) fn workers_of_two_tubes(protocol: Protocol, address: SocketAddr) -> [
     let mut ahead = Application::new("ahead", protocol, address, "ahead-worker")
         .fed_by("greenstalk-producer", 400)
         .fed_by("greenstalk-producer", 800);
-    ahead.job_time = Duration::from_millis(50);
     ahead.producers[1].tube = format!("near.{}", ahead.name);
     // At this rate, a long-lived connection would never be quiet, and so prolong every stop.
     for producer in &mut ahead.producers {
@@ -157,12 +156,15 @@ pub(super) fn workers_of_two_tubes(protocol: Protocol, address: SocketAddr) -> [
 /// Returns the clients that send and receive by HTTP requests, at 70 sends per second in all. There
 /// are two of the common kinds, so that more nodes have one.
 pub(super) fn http_clients(api: SocketAddr) -> Vec<Application> {
-    let http = |name| {
-        Application::new(name, Protocol::Http, api, "http-worker").fed_by("http-producer", 50)
+    // A producer waits for each response, so one alone would fall behind on a busy machine.
+    let application = |name, protocol, worker, producer, interval_ms| {
+        let application = Application::new(name, protocol, api, worker);
+        (0..4).fold(application, |application, _| {
+            application.fed_by(producer, interval_ms)
+        })
     };
-    let boto3 = |name| {
-        Application::new(name, Protocol::Sqs, api, "boto3-worker").fed_by("boto3-producer", 80)
-    };
+    let http = |name| application(name, Protocol::Http, "http-worker", "http-producer", 200);
+    let boto3 = |name| application(name, Protocol::Sqs, "boto3-worker", "boto3-producer", 320);
     let command = Application::new("trellis-worker", Protocol::Http, api, "trellis-worker")
         .fed_by("http-producer", 200);
     vec![

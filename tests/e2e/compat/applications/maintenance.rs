@@ -92,6 +92,10 @@ pub(super) fn check_one_restart(load: Load) {
         let beanstalk = deployment.address(Protocol::Beanstalk);
         let mut applications = http_clients(deployment.address(Protocol::Http));
         applications.retain(|application| !application.name.ends_with("-2"));
+        // A slow machine must not build up a backlog.
+        for application in &mut applications {
+            application.producers.truncate(1);
+        }
         applications.extend(websockets(&deployment));
         applications.extend(workers_of_two_tubes(Protocol::Beanstalk, beanstalk));
         add_owning_shard(&mut deployment, &applications);

@@ -180,10 +180,21 @@ impl Programs {
                 output,
             }
         };
-        Self {
-            running: applications.into_iter().map(start).collect(),
-            directory,
+        let mut running = Vec::new();
+        for application in applications {
+            let started = start(application);
+            // Dozens of interpreters that start at once would starve the nodes.
+            wait_until(&format!("{} to start", started.application.name), || {
+                let is_silent = started.output.0.lock().expect("no panic").is_empty();
+                if is_silent {
+                    Err(fs::read_to_string(directory.path().join("errors")))
+                } else {
+                    Ok(())
+                }
+            });
+            running.push(started);
         }
+        Self { running, directory }
     }
 
     /// Returns each application with the lines that it has printed so far.

@@ -47,10 +47,14 @@ impl Verdict {
             let name = &application.name;
             let mut counts = BTreeMap::<_, usize>::new();
             for (at, fault) in faults(application, &lines) {
-                *counts.entry((column_at(columns, at), fault)).or_default() += 1;
+                let title = if at < start {
+                    "Before the operations"
+                } else {
+                    &columns[column_at(columns, at)].title
+                };
+                *counts.entry((title, fault)).or_default() += 1;
             }
-            for ((column, fault), count) in counts {
-                let title = &columns[column].title;
+            for ((title, fault), count) in counts {
                 verdict
                     .faults
                     .push(format!("{title}: {name}: {fault} ({count} times)"));
