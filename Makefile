@@ -68,8 +68,8 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
                    needs root (FIRST_SEED=n repeats a run)
   k8s-check        Test the chart on Kubernetes under load and faults (IMAGE=registry/trellis:tag)
   compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
-  app-check        Run Laravel, Symfony and other workers behind HAProxy and the proxy, through restarts, crashes, a freeze,
-                   a slow node and partitions; 10 minutes, needs root and micromamba
+  app-check        Run every kind of client through planned operations, and Laravel, Symfony and other workers through
+                   crashes, a freeze, a slow node and partitions; 20 minutes, needs root and micromamba
   recipe-check     Follow the pages of docs/recipes, kill nodes under their workers, and compare the fates of jobs with
                    the records of Laravel and Symfony; 6 minutes, needs root and micromamba
   connector-check  Check that the PHP package replaces the connectors of Laravel and Symfony, but not an application's own;
