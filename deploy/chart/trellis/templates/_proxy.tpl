@@ -71,7 +71,8 @@ spec:
 {{- end }}
 
 {{/*
-The DaemonSet's annotations and pod template, as a JSON object. `isPending` says that the values describe another template.
+The DaemonSet's annotations and pod template, as a JSON object. `isPending` says that the values describe another template,
+and `isChanged` that it replaces the installed one.
 
 OnDelete keeps the pods running, but `--wait` in Helm 4 and Flux would wait until all of them have the new template. The installed
 template is therefore kept until proxy.revision changes, unless no proxy works. Argo CD has no `lookup`, but does not wait either.
@@ -82,10 +83,11 @@ template is therefore kept until proxy.revision changes, unless no proxy works. 
 {{- $wanted := toJson $template | sha256sum }}
 {{- $checksum := $wanted }}
 {{- $installed := lookup "apps/v1" "DaemonSet" .Release.Namespace (include "trellis.proxyName" .) }}
+{{- $previous := dig "metadata" "annotations" "trellis/checksum" $wanted $installed }}
 {{- if and (eq (dig "metadata" "annotations" "trellis/revision" "" $installed) $revision) (dig "status" "numberReady" 0 $installed) }}
 {{- $template = $installed.spec.template }}
-{{- $checksum = get $installed.metadata.annotations "trellis/checksum" }}
+{{- $checksum = $previous }}
 {{- end }}
 {{- $annotations := dict "trellis/revision" $revision "trellis/checksum" $checksum }}
-{{- dict "annotations" $annotations "template" $template "isPending" (ne $checksum $wanted) | toJson }}
+{{- dict "annotations" $annotations "template" $template "isPending" (ne $checksum $wanted) "isChanged" (ne $checksum $previous) | toJson }}
 {{- end }}
