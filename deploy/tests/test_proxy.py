@@ -9,6 +9,7 @@ from pathlib import Path
 
 import yaml
 
+from k8s.manual import procedure
 from rendering import CHART, DEPLOY, Json, RefusedError, render
 
 ON: Json = {"proxy": {"enabled": True}}
@@ -152,6 +153,17 @@ class Upgrades(unittest.TestCase):
             spec, notes = self.upgrade(values, ready)
             self.assertEqual(spec["template"], proxy_pod(values))
             self.assertNotIn("proxy.revision", notes)
+            self.assertIn("until you delete their pods", notes)
+
+    def test_the_notes_ask_for_no_renewal_if_the_proxies_are_current(self) -> None:
+        for notes in (render_with_notes(ON)[1], self.upgrade(ON, ready=0)[1], self.upgrade(with_proxy(revision=2))[1]):
+            self.assertNotIn("Renew", notes)
+
+    def test_the_renewal_deletes_and_awaits_only_the_proxy_of_its_own_shard(self) -> None:
+        selectors = [dict(term.split("=") for term in terms.split(",")) for terms in re.findall(r" -l (\S+)", procedure("k8s-renew-proxy"))]
+        other = render(ON, release="trellis-b")["DaemonSet/trellis-b-proxy"]["spec"]["template"]
+        for pod, is_selected in ((proxy_pod(ON), True), (other, False)):
+            self.assertEqual([selects({"matchLabels": terms}, pod["metadata"]["labels"]) for terms in selectors], [is_selected] * 2)
 
 
 class Guards(unittest.TestCase):
