@@ -163,8 +163,8 @@ pub(super) fn check_proxy_restarts(load: Load) {
     check_with_proxy("ProxyRestarts", addresses(&nodes), load, restart_twice);
 }
 
-/// Runs all applications behind HAProxy through `failure`, and asserts that no job is lost or stuck.
-/// Repeated and failed jobs are allowed only where the failure explains them.
+/// Runs all applications behind HAProxy through `failure`, and asserts that no job is lost or
+/// stuck. Repeated and failed jobs are allowed only where the failure explains them.
 pub(super) fn check(failure: Failure, load: Load) {
     let workers = load.workers;
     let mut nodes = Nodes::start(3);
