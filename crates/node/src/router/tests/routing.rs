@@ -127,7 +127,14 @@ fn a_job_that_was_reassigned_during_a_stall_is_not_delivered() {
         fixture.freeze(frozen_worker, true);
         fixture.send(other_worker, [Request::Reserve]);
         assert_eq!(fixture.clients[other_worker].reserved_jobs.len(), 1);
+        // The node reads the job before it notices that its link has broken.
+        let events = fixture.clients[frozen_worker].sessions[&REMOTE]
+            .events
+            .clone();
+        let end = events.lock().pop().expect("the end of the session");
         fixture.unfreeze(frozen_worker);
+        events.lock().push(end);
+        fixture.run_until_idle();
         assert_eq!(fixture.take_replies(frozen_worker), Vec::<String>::new());
         fixture.advance(1_000);
         fixture.send(producer, [put("b")]);
