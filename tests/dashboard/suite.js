@@ -255,7 +255,8 @@ browserTest('in-flight messages are listed with the longest-running first', asyn
   }
   await visit('queues', nodes[2]);
   await link('Running').click();
-  const rows = page.locator('tbody tr');
+  // The list of queues also has rows, until the new page replaces it.
+  const rows = page.locator('table.busy tbody tr');
   await rows.nth(1).waitFor();
   assert.match((await rows.allTextContents()).join(), /slow.*127\.0\.0\.1.*quick/);
   await rows.first().getByRole('link', { name: /^msg_/ }).click();
