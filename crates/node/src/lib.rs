@@ -31,6 +31,7 @@ mod metrics;
 mod node;
 mod peer_calls;
 mod peer_service;
+mod recent_clients;
 mod refusals;
 mod reply;
 mod reply_queue;

@@ -1,7 +1,7 @@
 //! The handle through which a frontend drives one session.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -14,6 +14,7 @@ use trellis_types::{ConnectionId, ResumeRequest, SessionKey};
 use crate::{
     ClientRights, OpenSessionError, PutTarget, ReplySink, SessionRequest,
     context::NodeContext,
+    recent_clients::ActiveClient,
     reply_queue::ReplyQueue,
     router::{RouterHandle, RouterInput},
     session::SessionKind,
@@ -37,6 +38,8 @@ pub struct Session {
     /// The client is a proxy that has not ended its input, so it may resume the session after the
     /// handle is dropped.
     may_be_resumed: AtomicBool,
+    /// Set once the client counts among the node's recent clients.
+    active_client: OnceLock<ActiveClient>,
 }
 
 impl Session {
@@ -53,6 +56,7 @@ impl Session {
             put_target: None,
             drop_is_disconnect: true,
             may_be_resumed: AtomicBool::new(false),
+            active_client: OnceLock::new(),
         }
     }
 
@@ -93,6 +97,7 @@ impl Session {
         if requests.is_empty() {
             return;
         }
+        self.record_client(requests);
         if let Some(routing) = &self.routing {
             routing.send(RouterInput::Requests(std::mem::take(requests)));
             return;
@@ -100,6 +105,19 @@ impl Session {
         let now = time::now();
         self.context
             .with_sessions(|table| table.submit(self.id, requests, now));
+    }
+
+    /// Adds a beanstalkd client to the recent clients at its first put or reserve.
+    fn record_client(&self, requests: &[SessionRequest]) {
+        let is_proxy = self.may_be_resumed.load(Ordering::Relaxed);
+        if is_proxy || self.active_client.get().is_some() {
+            return;
+        }
+        let mut stats = requests.iter().map(SessionRequest::stats);
+        if stats.any(|stats| stats.marks_producer || stats.marks_worker) {
+            self.active_client
+                .get_or_init(|| self.context.recent_clients.add());
+        }
     }
 
     /// Restricts the session to `rights`, in every group. This applies to a blocked reserve and to

@@ -39,6 +39,7 @@ use crate::{
     groups::state::ShardingState,
     incidents::{IncidentReport, Incidents},
     leader::LeaderHandle,
+    recent_clients::RecentClients,
     session::{Effects, PendingRead, Phase, ReadQuery, SessionTable},
     stats::{
         census::WorkerCensus, pull_workers::RecentPulls, refused_reports::RefusedReports,
@@ -93,11 +94,7 @@ pub(crate) struct NodeContext {
     /// Set while the node is slow; see `DataPlane::set_slow`. The session table may be locked while
     /// this is borrowed, but not the reverse.
     pub(crate) slow_since: watch::Sender<Option<Instant>>,
-    /// When a beanstalkd client last connected, or `DataPlane::submit` was last called. A drain
-    /// uses this to see whether load balancers still send clients.
-    pub(crate) last_arrival: Mutex<Option<Instant>>,
-    /// When an HTTP request other than a read last began or ended.
-    pub(crate) last_request: Mutex<Option<Instant>>,
+    pub(crate) recent_clients: RecentClients,
     /// Each HTTP request that began before the node was stopping has a clone; see `OpenRequest`.
     pub(crate) open_requests: Arc<()>,
     pub(crate) totals: Mutex<TotalsTable>,
@@ -164,8 +161,7 @@ impl NodeContext {
             leader_commit: AtomicU64::new(0),
             drain: watch::Sender::new(None),
             slow_since: watch::Sender::new(None),
-            last_arrival: Mutex::new(None),
-            last_request: Mutex::new(None),
+            recent_clients: RecentClients::default(),
             open_requests: Arc::new(()),
             totals: Mutex::default(),
             recent_pulls: Mutex::default(),
@@ -372,8 +368,12 @@ impl NodeContext {
             .for_each(|queue| incidents.add_for_queue(queue));
         let mut report = incidents.report();
         drop(incidents);
-        report.total += u64::from(self.drain.borrow().is_some()) + u64::from(self.is_stopping());
+        report.total += u64::from(self.is_draining()) + u64::from(self.is_stopping());
         report
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.drain.borrow().is_some()
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

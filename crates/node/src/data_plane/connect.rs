@@ -4,7 +4,6 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
-use trellis_consensus::time;
 use trellis_queue::Feature;
 use trellis_types::GroupId;
 use trellis_wire::beanstalk::proxy::Heartbeat;
@@ -37,7 +36,7 @@ pub enum ProxyStatus {
 
 impl DataPlane {
     pub fn proxy_status(&self) -> ProxyStatus {
-        let must_leave = self.0.drain.borrow().is_some() && !self.0.is_single_node();
+        let must_leave = self.0.is_draining() && !self.0.is_single_node();
         let state =
             self.with_machine(|machine| (machine.has(Feature::ResumableSessions), machine.group()));
         match (state, self.heartbeat()) {
@@ -88,7 +87,6 @@ impl DataPlane {
     /// cluster, the session gets a router. Fails if the node is not serving clients or has reached
     /// its connection limit.
     pub fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Session, OpenSessionError> {
-        *self.0.last_arrival.lock() = Some(time::now());
         if let Some(table) = self.0.sharding.table() {
             return connect(self, table, sink);
         }

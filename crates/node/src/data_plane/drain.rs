@@ -13,14 +13,6 @@ use crate::{
     drain_policy::{CHECK_INTERVAL, ClientDrain, QUIET_PERIOD},
 };
 
-/// If no beanstalkd client has arrived for this long, load balancers are assumed to have noticed
-/// the drain.
-const ARRIVAL_GAP: Duration = Duration::from_secs(1);
-
-/// A node that has served no HTTP write for this long before its drain is assumed to have no HTTP
-/// clients. A slow producer behind a load balancer reaches each node only now and then.
-const HTTP_CLIENT_GAP: Duration = Duration::from_secs(60);
-
 /// Makes a drain wait until this guard is dropped. It stands for a client whose work is not visible
 /// in this node's sessions, such as a worker that consumes another group's queue. The drain still
 /// ends at its timeout, and a single node ignores guards after the quiet period.
@@ -104,15 +96,10 @@ impl NodeContext {
 
     /// Whether a load balancer may still send clients here, although another node could serve them.
     fn expects_clients(&self, drain: ClientDrain) -> bool {
-        let last_arrival = *self.last_arrival.lock();
-        let last_request = *self.last_request.lock();
         // Clients that keep their connections arrive only after this node has closed them, so a gap
-        // between their requests says nothing about the load balancer.
-        let has_http_clients =
-            last_request.is_some_and(|at| drain.started_at < at + HTTP_CLIENT_GAP);
-        let has_arrivals = last_arrival.is_some_and(|at| time::since(at) < ARRIVAL_GAP);
+        // between arrivals says nothing about the load balancer.
         !self.is_single_node()
             && time::since(drain.started_at) < LOAD_BALANCER_DELAY
-            && (has_http_clients || has_arrivals)
+            && self.recent_clients.any_around(drain.started_at)
     }
 }

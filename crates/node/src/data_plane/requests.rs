@@ -2,10 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use trellis_consensus::time;
-
 use super::{DataPlane, DrainGuard};
-use crate::OpenSessionError;
+use crate::{OpenSessionError, recent_clients::ActiveClient};
 
 /// How long a forwarded pull may go on after this node has begun to drain. One that takes longer is
 /// almost always waiting for messages. Canceling it earlier could lose a response that is on its
@@ -15,17 +13,9 @@ const FORWARDED_PULL_GRACE: Duration = Duration::from_secs(2);
 /// An HTTP request. A stop waits until this is dropped.
 pub struct OpenRequest {
     /// Set unless the request is a read.
-    writer_of: Option<DataPlane>,
+    _client: Option<ActiveClient>,
     _drain: Option<DrainGuard>,
     _stop: Option<Arc<()>>,
-}
-
-impl Drop for OpenRequest {
-    fn drop(&mut self) {
-        if let Some(data_plane) = &self.writer_of {
-            *data_plane.0.last_request.lock() = Some(time::now());
-        }
-    }
 }
 
 impl DataPlane {
@@ -37,7 +27,7 @@ impl DataPlane {
     pub fn open_request(&self, is_read: bool) -> OpenRequest {
         let context = &self.0;
         let mut request = OpenRequest {
-            writer_of: None,
+            _client: None,
             _drain: None,
             _stop: None,
         };
@@ -45,8 +35,7 @@ impl DataPlane {
             request._stop = Some(Arc::clone(&context.open_requests));
         }
         if !is_read {
-            *context.last_request.lock() = Some(time::now());
-            request.writer_of = Some(self.clone());
+            request._client = Some(context.recent_clients.add());
             if !self.refuses_clients() {
                 request._drain = Some(self.drain_guard());
             }
@@ -79,7 +68,6 @@ impl DataPlane {
 
     fn refuses_clients(&self) -> bool {
         // The first test spares a serving node the lock.
-        let is_draining = self.0.drain.borrow().is_some();
-        is_draining && self.0.with_sessions(|sessions| sessions.refuses_clients)
+        self.0.is_draining() && self.0.with_sessions(|sessions| sessions.refuses_clients)
     }
 }

@@ -1,8 +1,8 @@
 //! Tests of low disk space, readiness and the status.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use trellis_cluster::DiskThreshold;
+use trellis_cluster::{DiskThreshold, timeouts::LOAD_BALANCER_DELAY};
 use trellis_harness::{
     Timers,
     nodes::{Cluster, SHORT_LEASE},
@@ -174,6 +174,21 @@ fn health_says_that_a_draining_node_accepts_puts_while_it_does() {
 
     cluster.block_on(needed, cluster.node(needed).cluster().drain());
     wait_for_check(&cluster, "refused: this node is draining");
+}
+
+/// A producer that connects for each request may be between two of them when the drain begins.
+#[test]
+fn a_drain_waits_for_load_balancers_after_a_producer_has_left() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::with_timers(&all, Timers::Tolerant);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    cluster.put("n1", "the only request");
+
+    let start = Instant::now();
+    let data_plane = cluster.node("n1").data_plane();
+    cluster.block_on("n1", data_plane.drain_clients(Duration::from_secs(600)));
+    assert!(start.elapsed() >= LOAD_BALANCER_DELAY);
 }
 
 #[test]

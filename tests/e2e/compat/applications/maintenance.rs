@@ -139,6 +139,14 @@ fn run(
     for application in &applications {
         deployment.create_queue(application);
     }
+    // Only the pauses of the clients that a stop disconnects can add up. The others also get the
+    // harder case, and so does a run without bounds on time.
+    let disconnects_clients = shard == 0
+        && applications
+            .iter()
+            .any(|application| application.protocol == Protocol::Beanstalk);
+    let has_time_bounds = operations.len() > 1;
+    let waits_between_nodes = disconnects_clients && has_time_bounds;
     let mut programs = Programs::start(applications, load);
     programs.wait_for_runs(1);
     let mut columns = Vec::new();
@@ -151,7 +159,7 @@ fn run(
         columns.push(Column {
             title: format!("{operation:?}"),
             start: Instant::now(),
-            stops: operation.perform(deployment, shard),
+            stops: operation.perform(deployment, shard, waits_between_nodes),
             stop_max: operation.stop_max(),
         });
     }

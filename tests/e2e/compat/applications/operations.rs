@@ -22,6 +22,10 @@ const STOP_MAX: Duration = Duration::from_secs(10);
 /// How long a drain waits for a producer that never pauses.
 const PAUSE_WAIT_MAX: Duration = Duration::from_secs(30);
 
+/// How long a node is ready before the next one stops, as the manual and the chart's
+/// `minReadySeconds` demand. A Laravel worker reconnects up to 9 s after a stop has begun.
+const MIN_READY: Duration = Duration::from_secs(10);
+
 /// The argument of `drain --wait`. It exceeds every bound on a stop.
 const DRAIN_WAIT: &str = "50";
 
@@ -61,8 +65,14 @@ impl Operation {
         }
     }
 
-    /// Performs the operation on a shard, and returns the length of each stop.
-    pub(super) fn perform(self, deployment: &mut Deployment, shard: usize) -> Vec<Duration> {
+    /// Performs the operation on a shard, and returns the length of each stop. Without
+    /// `waits_between_nodes`, the next node stops as soon as `upgrade check` allows it.
+    pub(super) fn perform(
+        self,
+        deployment: &mut Deployment,
+        shard: usize,
+        waits_between_nodes: bool,
+    ) -> Vec<Duration> {
         let Shard { members, spares } = &mut deployment.shards[shard];
         let start_again = |members: &mut Nodes, node: usize| {
             members.nodes[node].start().expect("the node starts");
@@ -70,6 +80,9 @@ impl Operation {
             if shard == 0 {
                 let launch = &members.nodes[node].launch;
                 deployment.balancer.wait_until_routes(launch, true);
+            }
+            if waits_between_nodes {
+                thread::sleep(MIN_READY);
             }
         };
         let leader = members.leader();

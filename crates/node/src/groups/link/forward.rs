@@ -271,7 +271,7 @@ pub(super) async fn serve_request(
 /// at once, so that the sender tries another one.
 fn api(groups: &Groups) -> Result<&Arc<dyn PeerApi>, Status> {
     let data_plane = &groups.data_plane;
-    let is_draining = data_plane.0.drain.borrow().is_some() || data_plane.0.is_stopping();
+    let is_draining = data_plane.0.is_draining() || data_plane.0.is_stopping();
     let is_leaving = is_draining && !data_plane.0.is_single_node();
     let is_open = data_plane.is_ready() && !data_plane.is_slow() && !is_leaving;
     let api = groups.forwarding.api.get().filter(|_| is_open);

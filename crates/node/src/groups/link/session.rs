@@ -142,7 +142,7 @@ async fn poll(
     long_poll: bool,
 ) -> Option<JobAvailability> {
     let timestamp = if long_poll {
-        let is_draining = data_plane.0.drain.borrow().is_some();
+        let is_draining = data_plane.0.is_draining();
         if is_draining {
             tokio::time::sleep(DRAINING_POLL_DELAY).await;
         }
@@ -163,7 +163,7 @@ async fn poll(
         data_plane.0.wait_for_closing_sessions().await;
         timestamp
     };
-    let is_draining = data_plane.0.drain.borrow().is_some();
+    let is_draining = data_plane.0.is_draining();
     data_plane
         .with_machine(|machine| availability(machine, session, &tubes, timestamp, is_draining))
 }
