@@ -20,6 +20,11 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// and `put`, or between a `delete` and the next command.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
+/// How long after the start of a drain the first connection is closed. Symfony and Pheanstalk
+/// reconnect only once, so load balancers must have noticed by then. Workers get no jobs meanwhile,
+/// which is why this is shorter than the time for which the node accepts new connections.
+const FIRST_CLOSE_DELAY: Duration = Duration::from_secs(3);
+
 /// How long a drain waits for a pause of the clients that have no job. A producer that never pauses
 /// is disconnected in the end anyway, so a longer wait would only slow down a rolling upgrade.
 const PAUSE_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -88,7 +93,8 @@ impl ClientDrain {
         let quiet_for = now.saturating_duration_since(activity.quiet_since);
         let refused = activity.refused_reserve;
         if !activity.has_jobs && activity.unanswered == usize::from(refused.is_some()) {
-            return if quiet_for >= QUIET_PERIOD && now >= self.turn_of(activity.id) + QUIET_PERIOD {
+            let is_its_turn = now >= self.turn_of(activity.id) + FIRST_CLOSE_DELAY;
+            return if quiet_for >= QUIET_PERIOD && is_its_turn {
                 DrainAction::Close
             } else {
                 DrainAction::Wait
@@ -149,10 +155,10 @@ mod tests {
 
     #[test]
     fn closes_only_quiet_connections_without_jobs_or_commands() {
-        assert_eq!(action_after(None, 0, false, 1_999), "Wait");
-        assert_eq!(action_after(None, 0, false, 2_001), "Close");
+        assert_eq!(action_after(None, 0, false, 2_999), "Wait");
+        assert_eq!(action_after(None, 0, false, 3_001), "Close");
         assert_eq!(
-            action_after(Some(Request::Reserve), 1, false, 2_001),
+            action_after(Some(Request::Reserve), 1, false, 3_001),
             "Close"
         );
         assert_eq!(action_after(None, 1, false, 60_000), "Wait");
@@ -202,7 +208,7 @@ mod tests {
                 .filter(|action| matches!(action, DrainAction::Close))
                 .count()
         };
-        assert!((4_500..5_500).contains(&closed_after(6)));
-        assert_eq!(closed_after(10), 10_000);
+        assert!((4_500..5_500).contains(&closed_after(7)));
+        assert_eq!(closed_after(11), 10_000);
     }
 }

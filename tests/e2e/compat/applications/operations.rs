@@ -50,6 +50,12 @@ pub(super) enum Operation {
 }
 
 impl Operation {
+    /// Returns how many nodes stop without a wait in between. A worker that sleeps after a closed
+    /// connection can meet each of them.
+    pub(super) fn stops_in_a_row(self) -> u32 {
+        if self == Self::ScaleDown { 2 } else { 1 }
+    }
+
     /// Returns how long each of the operation's stops may take.
     pub(super) fn stop_max(self) -> Duration {
         match self {
@@ -74,6 +80,11 @@ impl Operation {
         waits_between_nodes: bool,
     ) -> Vec<Duration> {
         let Shard { members, spares } = &mut deployment.shards[shard];
+        let wait_between_nodes = || {
+            if waits_between_nodes {
+                thread::sleep(MIN_READY);
+            }
+        };
         let start_again = |members: &mut Nodes, node: usize| {
             members.nodes[node].start().expect("the node starts");
             members.wait_until_ready();
@@ -81,9 +92,7 @@ impl Operation {
                 let launch = &members.nodes[node].launch;
                 deployment.balancer.wait_until_routes(launch, true);
             }
-            if waits_between_nodes {
-                thread::sleep(MIN_READY);
-            }
+            wait_between_nodes();
         };
         let leader = members.leader();
         let mut stops = Vec::new();
@@ -125,6 +134,7 @@ impl Operation {
                 members.wait_for_exit(3);
                 members.wait_for_exit(4);
                 members.nodes.truncate(3);
+                wait_between_nodes();
             }
             Self::Replace => {
                 stops.push(stop(members, leader, false));
