@@ -26,4 +26,4 @@ pub use admin::{
 };
 pub use api::{port::ApiPort, settings::ApiSettings, streams::serve_api_streams};
 pub use proxy_admin::ProxyAdminPort;
-pub use trellis_node::{BackupChunks, Backups};
+pub use trellis_node::{BackupChunks, BackupRequest, Backups};

@@ -13,7 +13,7 @@ use std::{
 };
 
 use tokio::sync::watch;
-use trellis_http::{AdminActions, AdminPort, AdminState, BackupChunks, Backups};
+use trellis_http::{AdminActions, AdminPort, AdminState, BackupChunks, BackupRequest, Backups};
 use trellis_node::cluster::AdminError;
 use trellis_service::{AccessControl, AccessFile, GeneratedToken, TokenPolicy};
 use trellis_testkit::{wait_until, wait_until_within};
@@ -34,7 +34,7 @@ impl AdminActions for Stub {
 impl Backups for Stub {
     fn start(
         &self,
-        _: bool,
+        _: BackupRequest,
     ) -> Pin<Box<dyn Future<Output = Result<BackupChunks, AdminError>> + Send>> {
         Box::pin(ready(Err(AdminError::retryable("the node is starting"))))
     }

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::sync::watch;
 use trellis_http::{
-    AdminActions, AdminPort, AdminState, ApiPort, ApiSettings, BackupChunks, Backups,
+    AdminActions, AdminPort, AdminState, ApiPort, ApiSettings, BackupChunks, BackupRequest, Backups,
 };
 use trellis_node::cluster::AdminError;
 use trellis_service::{AccessControl, TokenPolicy};
@@ -32,7 +32,7 @@ impl AdminActions for Stub {
 impl Backups for Stub {
     fn start(
         &self,
-        _: bool,
+        _: BackupRequest,
     ) -> Pin<Box<dyn Future<Output = Result<BackupChunks, AdminError>> + Send>> {
         Box::pin(ready(Err(AdminError::retryable("the node is starting"))))
     }

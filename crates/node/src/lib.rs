@@ -82,6 +82,7 @@ pub use stats::{
 };
 pub use tasks::{apply::DataPlaneObserver, unused_tubes::UnusedTubes};
 pub use trellis_consensus::{PinnedBody, blocking, time};
+pub use trellis_rpc::pb::BackupRequest;
 pub use trellis_rpc::pb::{
     ForwardedCaller, ForwardedChunk, ForwardedRequest, GrantedLeases, HttpHeader, WorkerDownstream,
     WorkerUpstream,

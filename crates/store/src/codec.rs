@@ -1,17 +1,29 @@
-//! Converts Raft entries, votes, log IDs and memberships to and from their protobuf encoding on
-//! disk.
+//! Converts Raft entries, votes, log IDs, memberships and jobs to and from their protobuf encoding
+//! on disk.
 
 use std::io;
 
 use prost::Message;
 use trellis_consensus::raft::{Entry, LeaderId, LogId, RaftVote};
 use trellis_consensus::{Membership, Position};
-use trellis_rpc::pb;
+use trellis_queue::{JobRow, Row};
+use trellis_rpc::{codec::decode_row, pb};
 use trellis_types::NodeId;
 
 /// Decodes a log entry and verifies its checksum.
 pub(crate) fn decode_entry(frame: bytes::Bytes) -> io::Result<Entry> {
     Entry::decode(frame).map_err(invalid_data)
+}
+
+/// Decodes a row of the jobs' column family.
+pub(crate) fn decode_job(row: &[u8]) -> io::Result<JobRow> {
+    match decode_row(row).map_err(invalid_data)? {
+        Row::Job(job) => Ok(job),
+        other => Err(invalid_data(format!(
+            "unexpected row {:?} among the jobs",
+            other.key()
+        ))),
+    }
 }
 
 pub(crate) fn log_id(entry: &Entry) -> LogId {

@@ -11,14 +11,16 @@ use std::{
 
 use bytes::BytesMut;
 use trellis_api::tokens::Access;
-use trellis_cli::exit::{Exit, Failure};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{
     Reply, Request,
     client::{ReplyDecoder, encode_request, parse_stats},
 };
 
-use crate::endpoint::{Connection, Endpoint, Stream};
+use crate::{
+    endpoint::{Address, Connection, Stream},
+    server_error::ServerError,
+};
 
 /// How long to wait for a reply. This is well above the 5 s after which, by default, a node without
 /// a majority reports an error.
@@ -38,48 +40,6 @@ pub(crate) struct BeanstalkClient {
     watched: TubeName,
     /// The error of the latest send. It is reported only if replies are missing.
     send_error: Option<io::Error>,
-}
-
-/// A connection failed, or the server sent an unexpected reply. Requests without a reply may have
-/// been executed.
-#[derive(Debug)]
-pub(crate) struct ServerError {
-    message: String,
-    /// Whether a retry cannot help, because a permission is missing or a job does not fit.
-    pub is_refusal: bool,
-}
-
-impl ServerError {
-    pub(crate) fn new(message: String) -> Self {
-        Self {
-            message,
-            is_refusal: false,
-        }
-    }
-
-    /// Creates an error that ends the import without a retry.
-    pub(crate) fn refused(message: String) -> Self {
-        Self {
-            message,
-            is_refusal: true,
-        }
-    }
-
-    /// Converts an error that is not retried.
-    pub(crate) fn into_failure(self) -> Failure {
-        let exit = if self.is_refusal {
-            Exit::Failed
-        } else {
-            Exit::Unreachable
-        };
-        Failure::new(exit, self.message)
-    }
-}
-
-impl fmt::Display for ServerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.message.fmt(f)
-    }
 }
 
 /// The fields of `stats-job` that an import needs.
@@ -119,12 +79,12 @@ impl FromStr for State {
 }
 
 impl BeanstalkClient {
-    pub(crate) fn connect(endpoint: Endpoint<'_>) -> Result<Self, ServerError> {
+    pub(crate) fn connect(address: Address<'_>) -> Result<Self, ServerError> {
         let Connection {
             address,
             stream,
             socket,
-        } = endpoint.connect(REPLY_TIMEOUT).map_err(ServerError::new)?;
+        } = address.connect(REPLY_TIMEOUT)?;
         Ok(Self {
             address,
             stream,
@@ -365,10 +325,7 @@ impl BeanstalkClient {
     ) -> ServerError {
         let access = access.name();
         let reason = format!("the import needs the permission {access}:{tube} to {purpose}");
-        ServerError {
-            is_refusal: true,
-            ..self.error(&reason)
-        }
+        ServerError::refused(format!("{}: {reason}", self.address))
     }
 
     fn error(&self, reason: &dyn fmt::Display) -> ServerError {

@@ -25,11 +25,11 @@ use trellis_cli::{
 };
 
 use crate::{
-    client::ServerError,
     job::{Job, check_size},
     progress::Progress,
     progress_file::ProgressFile,
     report::{Report, duration_text, with_commas},
+    server_error::ServerError,
     sink::server::{PutOutcome, Target},
 };
 

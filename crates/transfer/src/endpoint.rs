@@ -1,6 +1,7 @@
 //! Connects to the beanstalkd ports given in `--from` and `--to`.
 
 use std::{
+    cell::Cell,
     fmt,
     io::{self, Read, Write},
     net::{TcpStream, ToSocketAddrs as _},
@@ -10,16 +11,24 @@ use std::{
 
 use trellis_cli::client::addresses;
 
-use crate::args::ImportArgs;
+use crate::{args::ImportArgs, server_error::ServerError};
 
 /// How long one address may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The address of a server, or the addresses of several nodes of one cluster.
-#[derive(Clone, Copy)]
 pub(crate) struct Endpoint<'a> {
     /// Addresses of the form `HOST:PORT` or `tls:HOST:PORT`, separated by commas.
     list: &'a str,
+    ca: Option<&'a Path>,
+    /// The position in the list at which the next connection starts, modulo its length.
+    current: Cell<usize>,
+}
+
+/// One address of an [`Endpoint`].
+#[derive(Clone, Copy)]
+pub(crate) struct Address<'a> {
+    text: &'a str,
     ca: Option<&'a Path>,
 }
 
@@ -40,26 +49,45 @@ impl<'a> Endpoint<'a> {
         Self {
             list,
             ca: args.credentials.ca.as_deref(),
+            current: Cell::new(0),
         }
     }
 
-    /// Connects to the first address that accepts. `timeout` applies to each read and write.
-    pub(crate) fn connect(self, timeout: Duration) -> Result<Connection, String> {
+    /// Calls `connect` for each address in turn until it succeeds, starting with the one that last
+    /// did. A node can accept a connection and still be unable to work, as when it is frozen.
+    pub(crate) fn connect_with<T>(
+        &self,
+        connect: impl Fn(Address<'_>) -> Result<T, ServerError>,
+    ) -> Result<T, ServerError> {
+        let texts: Vec<_> = addresses(self.list).collect();
         let mut errors = Vec::new();
-        for address in addresses(self.list) {
-            match self.open(address, timeout) {
-                Ok(connection) => return Ok(connection),
-                Err(error) => errors.push(format!("{address}: {error}")),
+        for _ in &texts {
+            let text = texts[self.current.get() % texts.len()];
+            match connect(Address { text, ca: self.ca }) {
+                Ok(connected) => return Ok(connected),
+                Err(error) => errors.push(error),
             }
+            self.skip_current();
         }
-        Err(if errors.is_empty() {
-            "the address is empty".to_owned()
-        } else {
-            errors.join("; ")
-        })
+        let combined = errors.into_iter().reduce(ServerError::and);
+        Err(combined.unwrap_or_else(|| ServerError::new("the address is empty".to_owned())))
     }
 
-    fn open(self, address: &str, timeout: Duration) -> io::Result<Connection> {
+    /// Makes the next connection start at the next address. Call this after a connection's error.
+    pub(crate) fn skip_current(&self) {
+        self.current.set(self.current.get() + 1);
+    }
+}
+
+impl Address<'_> {
+    /// `timeout` applies to each read and write.
+    pub(crate) fn connect(self, timeout: Duration) -> Result<Connection, ServerError> {
+        self.open(timeout)
+            .map_err(|error| ServerError::new(format!("{}: {error}", self.text)))
+    }
+
+    fn open(self, timeout: Duration) -> io::Result<Connection> {
+        let address = self.text;
         // `unix:11300` means port 11300 of a host named `unix`.
         if let Some(path) = address.strip_prefix("unix:")
             && path.parse::<u16>().is_err()

@@ -23,7 +23,6 @@ use trellis_wire::binlog::{LoggedJob, State};
 
 use crate::{
     args::ImportArgs,
-    client::ServerError,
     copier::{Copier, CopyError},
     delays::Delays,
     endpoint::Endpoint,
@@ -31,6 +30,7 @@ use crate::{
     progress_file::ProgressFile,
     report::{Verdict, job_count_text, print_dry_run, refusal_text},
     resume,
+    server_error::ServerError,
     sink::{
         api,
         messages::{self, MessageBatch, sort_by_arrival},
@@ -91,7 +91,7 @@ pub(crate) fn import(
             empty_queues.join(", ")
         ));
     }
-    let to = Endpoint::new(&args.to, args);
+    let to = &Endpoint::new(&args.to, args);
     let mut target = match Target::connect(to) {
         Ok(target) => target,
         Err(error) if dry_run => {
@@ -285,7 +285,7 @@ fn check_target(
 }
 
 struct FileImport<'a> {
-    to: Endpoint<'a>,
+    to: &'a Endpoint<'a>,
     copier: &'a mut Copier,
     target: Target,
     bodies: BodyReader,
@@ -308,7 +308,7 @@ impl FileImport<'_> {
         interruption: Option<ServerError>,
     ) -> Result<(), Failure> {
         if let Some(error) = interruption {
-            self.target = self.copier.reconnect(error, || Target::connect(self.to))?;
+            self.reconnect(error)?;
         }
         self.copier
             .progress_file
@@ -387,9 +387,14 @@ impl FileImport<'_> {
                 CopyError::Fatal(failure) => return Err(failure),
                 CopyError::Transient(error) => error,
             };
-            let connect = || Target::connect(self.to);
-            self.target = self.copier.reconnect(error, connect)?;
+            self.reconnect(error)?;
         }
+        Ok(())
+    }
+
+    fn reconnect(&mut self, error: ServerError) -> Result<(), Failure> {
+        self.to.skip_current();
+        self.target = self.copier.reconnect(error, || Target::connect(self.to))?;
         Ok(())
     }
 

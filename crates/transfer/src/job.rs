@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 
-use crate::client::{JobStats, ServerError, State};
+use crate::{
+    client::{JobStats, State},
+    server_error::ServerError,
+};
 
 /// A job that was read from the source, to be put into the target.
 #[derive(Clone, Debug, PartialEq, Eq)]

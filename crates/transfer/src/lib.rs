@@ -29,6 +29,7 @@ mod report;
 mod resume;
 mod rights;
 mod rows;
+mod server_error;
 mod sink;
 mod source;
 

@@ -30,12 +30,13 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::{
     args::ImportArgs,
-    client::{BeanstalkClient, ServerError, State},
+    client::{BeanstalkClient, State},
     copier::{Copier, CopyError},
     endpoint::Endpoint,
     job::{Job, PendingMove},
     progress_file::ProgressFile,
     report::{Verdict, job_count_text, print_dry_run},
+    server_error::ServerError,
     sink::server::Target,
     source::server::{JobCounts, Source, SourceTube},
 };
@@ -45,9 +46,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs `trellis import --from`.
 pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
-    let from = Endpoint::new(from, args);
+    let from = &Endpoint::new(from, args);
+    let to = &Endpoint::new(&args.to, args);
     let mut source = Source::connect(from).map_err(ServerError::into_failure)?;
-    let mut target = match Target::connect(Endpoint::new(&args.to, args)) {
+    let mut target = match Target::connect(to) {
         Err(error) if !args.confirm.dry_run => return Err(error.into_failure()),
         connected => connected,
     };
@@ -87,6 +89,7 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     let mut import = LiveImport {
         args,
         from,
+        to,
         copier: Copier::new(progress_file)?,
         paused: BTreeSet::new(),
     };
@@ -125,7 +128,8 @@ fn dry_run(
 
 struct LiveImport<'a> {
     args: &'a ImportArgs,
-    from: Endpoint<'a>,
+    from: &'a Endpoint<'a>,
+    to: &'a Endpoint<'a>,
     copier: Copier,
     /// The tubes whose pause was copied to the target. This is done once per tube, so that an
     /// operator can resume it there.
@@ -142,8 +146,9 @@ impl LiveImport<'_> {
             };
             // Closing the connections releases the jobs that the import has reserved.
             drop((source, target));
-            let (from, to) = (self.from, Endpoint::new(&self.args.to, self.args));
-            let connect = || Ok((Source::connect(from)?, Target::connect(to)?));
+            self.from.skip_current();
+            self.to.skip_current();
+            let connect = || Ok((Source::connect(self.from)?, Target::connect(self.to)?));
             (source, target) = self.copier.reconnect(error, connect)?;
         }
     }
@@ -251,7 +256,8 @@ impl LiveImport<'_> {
                 let mut batch = if is_reserved {
                     source.reserve_ready(&tube.name, jobs_max, target.body_bytes_max)?
                 } else {
-                    source.peek_jobs(&tube.name, state)?
+                    let peeked = source.peek_jobs(&tube.name, state)?;
+                    up_to_first_too_large(peeked, target.body_bytes_max)
                 };
                 batch.truncate(jobs_max);
                 if batch.is_empty() {
@@ -286,11 +292,12 @@ impl LiveImport<'_> {
         target: &mut Target,
         expected_total: u64,
     ) -> Result<(), CopyError> {
-        let to = Endpoint::new(&self.args.to, self.args);
+        let to = self.to;
         while let Some(error) = self.move_batch(batch, source, target, expected_total)? {
             if error.is_refusal {
                 return Err(error.into());
             }
+            to.skip_current();
             // An error of the source ends these retries, because the reservations are lost with it.
             let connect = || {
                 let connected = Target::connect(to);
@@ -459,6 +466,16 @@ impl LiveImport<'_> {
         )?;
         Ok(())
     }
+}
+
+/// Ends a peeked batch before its first job that is too large, because later ones would overtake
+/// that job. If it is the first, it stays alone, so that its copy reports the error.
+fn up_to_first_too_large(mut jobs: Vec<Job>, body_bytes_max: u64) -> Vec<Job> {
+    let is_too_large = |job: &Job| job.body.len() as u64 > body_bytes_max;
+    if let Some(index) = jobs.iter().position(is_too_large) {
+        jobs.truncate(index.max(1));
+    }
+    jobs
 }
 
 /// Returns the tube and body of a job, if it exists. They are used to check that a copy matches its

@@ -50,6 +50,9 @@ impl Progress {
     pub fn update_backup(&mut self, action: &str, reader: &BackupReader<impl Read>) {
         self.update(|elapsed| {
             let (jobs, mib) = (reader.jobs(), reader.bytes_read() >> 20);
+            if !reader.header().only_tubes.is_empty() {
+                return format!("{action}: {jobs} jobs, {mib} MiB");
+            }
             let total = reader.header().jobs.max(jobs);
             let seconds_left = elapsed * (total - jobs) as f64 / jobs.max(1) as f64;
             format!("{action}: {jobs} of {total} jobs, {mib} MiB, {seconds_left:.0} s left")

@@ -77,6 +77,32 @@ fn disk_failure(path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Disk, format!("{}: {error}", path.display()))
 }
 
+/// Checks the first line, and returns its length. Returns 0 if the file has only the start of that
+/// line, as after a crash. Any other file is not this import's to overwrite.
+fn read_description(lines: impl BufRead, path: &Path, description: &str) -> Result<u64, Failure> {
+    /// How much longer than the description a foreign line may be and still be shown in full.
+    const EXCESS_BYTES_MAX: u64 = 256;
+    let mut line = Vec::new();
+    lines
+        .take(description.len() as u64 + EXCESS_BYTES_MAX)
+        .read_until(b'\n', &mut line)
+        .map_err(|error| disk_failure(path, &error))?;
+    if description.as_bytes().starts_with(&line) {
+        return Ok(0);
+    }
+    let text = line.strip_suffix(b"\n").unwrap_or(&line);
+    if text == description.as_bytes() {
+        return Ok(line.len() as u64);
+    }
+    let reason = format!(
+        "{} belongs to {:?}, not to {description:?}: use another file. If only the server's address has changed, \
+         edit the first line of the file",
+        path.display(),
+        String::from_utf8_lossy(text)
+    );
+    Err(Failure::new(Exit::Usage, reason))
+}
+
 impl ProgressFile {
     /// Opens or creates the file, locks it and replays its records. Its first line must equal
     /// `description`.
@@ -132,31 +158,22 @@ impl ProgressFile {
     /// Replays the file's records, and returns the total length of its complete lines.
     fn read(&mut self, file: &File, path: &Path, description: &str) -> Result<u64, Failure> {
         let mut lines = BufReader::new(file);
-        let (mut valid_bytes, mut number, mut line) = (0, 0, Vec::new());
-        loop {
+        let mut valid_bytes = read_description(&mut lines, path, description)?;
+        let mut line = Vec::new();
+        for number in 2_u64.. {
             line.clear();
             let read = lines.read_until(b'\n', &mut line);
             let read = read.map_err(|error| disk_failure(path, &error))?;
             let Some(text) = line.strip_suffix(b"\n") else {
-                return Ok(valid_bytes);
+                break;
             };
             valid_bytes += read as u64;
-            number += 1;
-            let text = String::from_utf8_lossy(text);
-            if number == 1 {
-                if text != description {
-                    let reason = format!(
-                        "{} belongs to \"{text}\", not to \"{description}\": use another file. If only the server's \
-                         address has changed, edit the first line of the file",
-                        path.display()
-                    );
-                    return Err(Failure::new(Exit::Usage, reason));
-                }
-            } else if self.apply_line(&text).is_none() {
+            if self.apply_line(&String::from_utf8_lossy(text)).is_none() {
                 let reason = format!("{}, line {number}: invalid progress record", path.display());
                 return Err(Failure::new(Exit::Damaged, reason));
             }
         }
+        Ok(valid_bytes)
     }
 
     fn apply_line(&mut self, line: &str) -> Option<()> {
@@ -479,5 +496,26 @@ mod tests {
         let damaged = refused("a to b");
         assert_eq!(damaged.exit, Exit::Damaged);
         assert!(damaged.message.ends_with("line 3: invalid progress record"));
+    }
+
+    #[test]
+    fn a_file_without_a_line_feed_is_replaced_only_if_it_starts_the_description() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("progress");
+        for (before, after) in [
+            ("", "a to b\n"),
+            ("a t", "a to b\n"),
+            ("a to b", "a to b\n"),
+            ("a to b2", "a to b2"),
+            ("{}", "{}"),
+        ] {
+            fs::write(&path, before).expect("written");
+            let opened = ProgressFile::open(Some(&path), "a to b", false);
+            assert_eq!(opened.is_err(), before == after);
+            assert_eq!(fs::read_to_string(&path).expect("a file"), after);
+        }
+        fs::write(&path, "a to b\r\n").expect("written");
+        let refusal = ProgressFile::open(Some(&path), "a to b", false).expect_err("refused");
+        assert!(refusal.message.contains(r#""a to b\r""#), "{refusal:?}");
     }
 }

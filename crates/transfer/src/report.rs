@@ -9,7 +9,9 @@ use trellis_cli::{
 };
 use trellis_types::TubeName;
 
-use crate::{client::ServerError, progress_file::PossibleDuplicates, source::server::JobCounts};
+use crate::{
+    progress_file::PossibleDuplicates, server_error::ServerError, source::server::JobCounts,
+};
 
 /// The queue settings that an import applies last, because they could reject or replace imported
 /// messages.

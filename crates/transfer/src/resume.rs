@@ -9,8 +9,8 @@ use trellis_cli::{
 };
 
 use crate::{
-    client::ServerError, progress_file::ProgressFile, report::job_count_text, sink::server::Target,
-    source::file::FileSource,
+    progress_file::ProgressFile, report::job_count_text, server_error::ServerError,
+    sink::server::Target, source::file::FileSource,
 };
 
 /// Removes the jobs that earlier runs have copied from `source`, and returns their number. Fails if

@@ -8,7 +8,10 @@ use trellis_api::tokens::Access;
 use trellis_types::{JobId, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request, client::parse_stats};
 
-use crate::client::{BeanstalkClient, ServerError, State};
+use crate::{
+    client::{BeanstalkClient, State},
+    server_error::ServerError,
+};
 
 impl BeanstalkClient {
     /// Returns whether the server may refuse a command on a tube whose name starts with `prefix`.

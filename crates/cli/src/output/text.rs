@@ -70,7 +70,7 @@ pub(crate) fn excerpt(text: &str) -> String {
 }
 
 /// Quotes a word of a suggested command if a shell would interpret it.
-pub(crate) fn shell_word(text: &str) -> String {
+pub fn shell_word(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
     if text.bytes().all(is_plain) {
         text.to_owned()
@@ -80,7 +80,7 @@ pub(crate) fn shell_word(text: &str) -> String {
 }
 
 /// Formats seconds as `12s`, `5m`, `3h` or `2d`.
-pub(crate) fn format_duration(seconds: u64) -> String {
+pub fn format_duration(seconds: u64) -> String {
     match seconds {
         0..100 => format!("{seconds}s"),
         100..6_000 => format!("{}m", seconds / 60),

@@ -35,7 +35,7 @@ use crate::{
     exit::{Exit, Failure},
     units::{Limit, age},
 };
-use retry::call_with_retries;
+use retry::{QueueSeen, call_with_retries};
 use script::{Outcome, Script};
 use shutdown::Shutdown;
 
@@ -172,26 +172,36 @@ struct Worker {
 
 impl Worker {
     fn run(&self) -> Result<(), Failure> {
+        let mut seen = QueueSeen::Never;
         while !self.shutdown.is_draining() {
-            if let Some(message) = self.pull()? {
+            if let Some(message) = self.pull(seen)? {
                 self.process(&message)?;
             }
+            seen = QueueSeen::Before;
         }
         Ok(())
     }
 
-    fn pull(&self) -> Result<Option<Message>, Failure> {
+    fn pull(&self, seen: QueueSeen) -> Result<Option<Message>, Failure> {
+        // The first pull does not wait, or else a move could delete the queue before it is seen.
+        let wait_s = match seen {
+            QueueSeen::Never => 0,
+            QueueSeen::Before => WAIT_SECONDS,
+        };
         let pull = Pull {
             max: Some(1),
             timeout_s: Some(LEASE_SECONDS),
-            wait_s: Some(WAIT_SECONDS),
+            wait_s: Some(wait_s),
         };
         let mut request = PullMessages::request(self.queue.clone(), pull);
         request.query.encoding = Encoding::Base64;
         // With an idempotency key, a retry on any node returns the same message.
         let key = format!("worker-{:032x}", rand::random::<u128>());
-        let call =
-            |key| call_with_retries(&self.cluster, &request, key, || self.shutdown.is_draining());
+        let call = |key| {
+            call_with_retries(&self.cluster, &request, key, seen, || {
+                self.shutdown.is_draining()
+            })
+        };
         let response = match call(Some(&key)) {
             // A cluster whose memory is full cannot store idempotency keys, but workers must
             // continue in order to free memory. If the response to this pull without a key is lost,
@@ -244,7 +254,7 @@ impl Worker {
         // The settlement is retried even during shutdown, so that finished work is not repeated.
         // Settling is idempotent.
         let request = SettleMessages::request(self.queue.clone(), settle);
-        call_with_retries(&self.cluster, &request, None, || false)?;
+        call_with_retries(&self.cluster, &request, None, QueueSeen::Before, || false)?;
         Ok(())
     }
 

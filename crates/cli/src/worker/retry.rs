@@ -1,11 +1,12 @@
-//! Retries of the worker's requests while the cluster, or a proxy in front of it, is unavailable.
+//! Retries of the worker's requests while the cluster, a proxy in front of it, or a queue is
+//! unavailable.
 
 use std::{
     thread,
     time::{Duration, Instant},
 };
 
-use trellis_api::{Operation, Request};
+use trellis_api::{Code, Operation, Request};
 
 use crate::{
     client::{Client, ClientError, Response},
@@ -17,25 +18,38 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
+/// How long a queue that has been seen may be missing. `tubes relocate` deletes and recreates it, and
+/// waits up to a minute for a failed node in between.
+const MISSING_QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Whether the worker has had a response from a queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum QueueSeen {
+    /// If the queue is missing, its name is probably wrong.
+    Never,
+    Before,
+}
+
 /// Sends a request, and retries transient errors with exponential backoff. Returns `None` if
 /// `is_cancelled` ends the retries.
 pub(super) fn call_with_retries<O: Operation>(
     client: &Client,
     request: &Request<O>,
     key: Option<&str>,
+    seen: QueueSeen,
     is_cancelled: impl Fn() -> bool,
 ) -> Result<Option<Response<O::Response>>, ClientError> {
-    let started = Instant::now();
+    let mut retries = Retries::new(seen, Instant::now());
     let mut backoff = BACKOFF_MIN;
     loop {
         let error = match client.call_with_key(request, key) {
-            Err(error) if error.is_transient() => error,
+            Err(error) if retries.covers(&error) => error,
             result => return result.map(Some),
         };
         if is_cancelled() {
             return Ok(None);
         }
-        if started.elapsed() > RETRY_TIMEOUT {
+        if retries.have_expired(&error, Instant::now()) {
             return Err(error);
         }
         if backoff == BACKOFF_MIN {
@@ -43,5 +57,56 @@ pub(super) fn call_with_retries<O: Operation>(
         }
         thread::sleep(backoff);
         backoff = (backoff * 2).min(BACKOFF_MAX);
+    }
+}
+
+/// Decides which errors of one request are retried, and for how long.
+struct Retries {
+    seen: QueueSeen,
+    started: Instant,
+    missing_since: Option<Instant>,
+}
+
+impl Retries {
+    fn new(seen: QueueSeen, started: Instant) -> Self {
+        Self {
+            seen,
+            started,
+            missing_since: None,
+        }
+    }
+
+    fn covers(&self, error: &ClientError) -> bool {
+        error.is_transient()
+            || (self.seen == QueueSeen::Before && error.has_code(Code::QueueNotFound))
+    }
+
+    fn have_expired(&mut self, error: &ClientError, now: Instant) -> bool {
+        if error.has_code(Code::QueueNotFound) {
+            now - *self.missing_since.get_or_insert(now) > MISSING_QUEUE_TIMEOUT
+        } else {
+            now - self.started > RETRY_TIMEOUT
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trellis_api::Problem;
+
+    use super::*;
+
+    #[test]
+    fn only_a_queue_that_was_seen_may_be_missing_and_only_for_two_minutes() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let missing = ClientError::from(Problem::no_queue("mail"));
+        assert!(!Retries::new(QueueSeen::Never, start).covers(&missing));
+
+        let mut retries = Retries::new(QueueSeen::Before, start);
+        assert!(retries.covers(&missing));
+        assert!(!retries.have_expired(&missing, at(300)));
+        assert!(!retries.have_expired(&missing, at(420)));
+        assert!(retries.have_expired(&missing, at(421)));
     }
 }

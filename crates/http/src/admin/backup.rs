@@ -12,7 +12,7 @@ use axum::{
 use futures::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::json;
-use trellis_node::Node;
+use trellis_node::{BackupRequest, Node};
 use trellis_types::GroupId;
 
 use super::{
@@ -27,6 +27,8 @@ pub(crate) struct BackupQuery {
     stale: bool,
     /// The shard. Default: this node's.
     group: Option<u16>,
+    /// A tube name, or a prefix followed by `*`. Default: all tubes.
+    tubes: String,
 }
 
 impl BackupQuery {
@@ -43,11 +45,15 @@ pub(crate) async fn download(
     Query(query): Query<BackupQuery>,
 ) -> Response {
     let (other_group, backups) = (query.other_group(&state), state.backups.clone());
+    let request = BackupRequest {
+        stale: query.stale,
+        tubes: query.tubes,
+    };
     let start = async move {
         match other_group {
-            Some((node, group)) => node.groups().backup_of(group, query.stale).await,
+            Some((node, group)) => node.groups().backup_of(group, request).await,
             None => {
-                let mut chunks = backups.start(query.stale).await?;
+                let mut chunks = backups.start(request).await?;
                 let chunks = stream::poll_fn(move |context| chunks.poll_recv(context));
                 Ok(chunks.map(Bytes::from).boxed())
             }

@@ -45,7 +45,7 @@ use crate::{
 
 pub use load::error::LoadError;
 pub use query::TubeCursor;
-pub use state::WaitingCursor;
+pub use state::{WaitingCursor, import_size::ImportSize};
 
 /// The replicated state machine: all jobs, tubes, sessions and managed queues, but no job bodies
 /// (design 3 to 7).

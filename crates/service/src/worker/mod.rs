@@ -6,7 +6,8 @@
 
 pub(crate) mod auth;
 pub(crate) mod batch;
-pub(crate) mod remote;
+pub(crate) mod missing;
+mod remote;
 pub(crate) mod session;
 pub(crate) mod shutdown;
 pub(crate) mod transport;

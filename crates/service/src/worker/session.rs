@@ -21,6 +21,7 @@ use trellis_types::{GroupId, TubeName, limits};
 use super::{
     auth::WorkerAuth,
     batch::{CollectError, CollectedBatch, Subscription, collect},
+    missing::{self, MissingQueues},
     remote::{RemoteSessions, first_batch, group_of},
     shutdown::OpenSession,
     transport::{PING_INTERVAL, WorkerEvent, WorkerTransport},
@@ -66,8 +67,10 @@ pub(crate) struct WorkerSession {
     last_batch: u64,
     collecting: FuturesUnordered<BoxFuture<'static, CollectedBatch>>,
     cancel: watch::Sender<bool>,
+    missing: MissingQueues,
     /// Whether the session ends once its batches are settled. This is set when this node shuts
-    /// down or becomes slow, or a session on this node or in another group has ended.
+    /// down or becomes slow, a session on this node or in another group has ended, or a missing
+    /// queue is back.
     is_draining: bool,
 }
 
@@ -86,6 +89,7 @@ impl WorkerSession {
             last_batch,
             collecting: FuturesUnordered::new(),
             cancel: watch::Sender::new(false),
+            missing: MissingQueues::default(),
             is_draining: false,
         }
     }
@@ -106,6 +110,8 @@ impl WorkerSession {
         let mut ping = interval(PING_INTERVAL);
         let mut verify = interval(VERIFY_INTERVAL);
         verify.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut recheck = interval(missing::CHECK_INTERVAL);
+        recheck.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let Ok(data_plane) = local.node().map(|node| node.data_plane()) else {
             return SessionEnd::Redirected;
         };
@@ -123,6 +129,10 @@ impl WorkerSession {
                 }
                 () = &mut dismissed, if !self.is_draining => {
                     self.is_draining = true;
+                    true
+                }
+                _ = recheck.tick(), if !self.is_draining && !self.missing.is_empty() => {
+                    self.is_draining = self.missing.is_any_back(&local);
                     true
                 }
                 _ = ping.tick() => transport.ping().await,
@@ -175,6 +185,12 @@ impl WorkerSession {
             }
         };
         let (batch, queue) = (frame.batch, frame.queue.clone());
+        let name = queue
+            .as_ref()
+            .and_then(|queue| TubeName::parse(queue.as_bytes()).ok());
+        if let Some(name) = &name {
+            self.missing.forget(name);
+        }
         let outcome = match (self.remote_group(&frame), batch, &queue) {
             (Some(group), ..) => self.forward(group, &frame, text).await.map(|()| None),
             (_, Some(number), None) => self.settle(number, frame).await.map(Some),
@@ -191,6 +207,9 @@ impl WorkerSession {
             Ok(results) => (results, None),
             Err(problem) => (None, Some(problem)),
         };
+        if let (Some(name), Some(problem)) = (&name, &problem) {
+            self.missing.on_problem(name, problem);
+        }
         let reply = ServerFrame {
             batch,
             queue,
@@ -316,6 +335,7 @@ impl WorkerSession {
                 return true;
             }
         };
+        self.missing.on_problem(&queue, &problem);
         let reply = ServerFrame {
             queue: Some(queue.to_string()),
             problem: Some(problem),

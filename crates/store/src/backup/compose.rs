@@ -41,6 +41,7 @@ pub fn compose_backup(
         written_at_ms,
         jobs: server.ready + server.reserved + server.delayed + server.buried,
         body_bytes: server.job_bytes,
+        only_tubes: String::new(),
     };
     let mut backup = BackupWriter::new(header, out)?;
     for row in machine.rows() {

@@ -17,6 +17,11 @@ pub enum BackupError {
         /// The version of Trellis that wrote the backup.
         version: String,
     },
+    /// The backup has only the tubes of this pattern, so no state can be loaded from it.
+    #[error(
+        "is the copy of a move, and has only the tubes {0:?}: use `trellis import --backup` to read it"
+    )]
+    OnlyTubes(String),
     /// A checksum, a count or the structure is wrong.
     #[error("is damaged: {location}: {detail}")]
     Damaged {

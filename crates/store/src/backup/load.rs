@@ -17,6 +17,10 @@ pub fn load_backup<R: Read>(
     mut on_row: impl FnMut(&Row, pb::BackupRecord) -> io::Result<()>,
     mut on_block: impl FnMut(&BackupReader<R>),
 ) -> Result<Machine, BackupError> {
+    let only_tubes = &reader.header().only_tubes;
+    if !only_tubes.is_empty() {
+        return Err(BackupError::OnlyTubes(only_tubes.clone()));
+    }
     // `Machine::load` takes an infallible iterator, so the first error ends the iteration and is
     // checked afterwards.
     let mut first_error = None;

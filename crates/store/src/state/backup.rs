@@ -6,12 +6,13 @@ use std::io;
 
 use bytes::Bytes;
 use trellis_consensus::Position;
-use trellis_queue::{JobRow, Machine, Row};
+use trellis_queue::{Machine, Row};
 use trellis_rpc::{ClusterId, codec::decode_row, pb};
 use trellis_types::{NodeId, Timestamp};
 
 use super::RocksStateStore;
-use super::read_view::ReadView;
+use super::read_view::{ReadView, StoredRow};
+use super::tube_rows::rows_of_tubes;
 use crate::backup::BackupWriter;
 use crate::codec;
 use crate::snapshot::RateLimiter;
@@ -40,6 +41,8 @@ pub struct BackupMetadata {
     pub cluster_time: Option<Timestamp>,
     /// The current time, in milliseconds since 1970.
     pub wall_ms: u64,
+    /// A tube name, or a prefix followed by `*`, if the backup is to hold only those tubes.
+    pub only_tubes: Option<String>,
 }
 
 /// The number of rows between two calls of `may_continue`.
@@ -98,7 +101,7 @@ impl RocksStateStore {
         };
         let (meta_row, header) =
             build_header(&view, digest, point, metadata).map_err(|error| read_failed(&error))?;
-        let rows = view.rows().map_err(|error| read_failed(&error))?;
+        let rows = select_rows(&view, metadata).map_err(|error| read_failed(&error))?;
 
         let mut backup = BackupWriter::new(header, out)?;
         backup.add(meta_row, None, Bytes::new())?;
@@ -106,7 +109,7 @@ impl RocksStateStore {
         for (row, count) in rows.zip(1_u64..) {
             let read = row.and_then(|(row, body)| {
                 let job = if body.is_some() {
-                    Some(decode_job(&row)?)
+                    Some(codec::decode_job(&row)?)
                 } else {
                     None
                 };
@@ -141,14 +144,14 @@ impl RocksStateStore {
     }
 }
 
-fn decode_job(row: &[u8]) -> io::Result<JobRow> {
-    match decode_row(row).map_err(codec::invalid_data)? {
-        Row::Job(job) => Ok(job),
-        other => Err(codec::invalid_data(format!(
-            "unexpected row {:?} among the jobs",
-            other.key()
-        ))),
-    }
+fn select_rows<'v>(
+    view: &'v ReadView<'_>,
+    metadata: &BackupMetadata,
+) -> io::Result<Box<dyn Iterator<Item = io::Result<StoredRow>> + 'v>> {
+    Ok(match &metadata.only_tubes {
+        Some(pattern) => Box::new(rows_of_tubes(view, pattern)?),
+        None => Box::new(view.rows()?),
+    })
 }
 
 /// Returns the encoded meta row, and the backup's header.
@@ -164,7 +167,7 @@ fn build_header(
             "the counters row has an unexpected type",
         ));
     };
-    let header = pb::BackupHeader {
+    let mut header = pb::BackupHeader {
         layout_version: crate::backup::LAYOUT_VERSION,
         feature_level: meta.feature_level,
         version: metadata.version.clone(),
@@ -177,6 +180,13 @@ fn build_header(
         written_at_ms: metadata.wall_ms,
         jobs: point.jobs,
         body_bytes: point.body_bytes,
+        only_tubes: String::new(),
     };
+    if let Some(pattern) = &metadata.only_tubes {
+        header.only_tubes.clone_from(pattern);
+        header.digest = 0;
+        header.jobs = 0;
+        header.body_bytes = 0;
+    }
     Ok((meta_row, header))
 }

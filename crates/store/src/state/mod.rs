@@ -57,6 +57,7 @@ mod read_view;
 mod salvage;
 mod schema;
 mod store;
+mod tube_rows;
 mod window;
 mod window_queue;
 mod writer;

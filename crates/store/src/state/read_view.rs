@@ -6,12 +6,18 @@ use std::iter::Peekable;
 use bytes::Bytes;
 use rocksdb::{DB, DBIterator, IteratorMode, ReadOptions, Snapshot};
 use trellis_consensus::Position;
+use trellis_queue::Key;
+use trellis_types::JobId;
 
 use super::schema::{
-    APPLIED_KEY, BODIES_CF, DIGEST_KEY, JOBS_CF, META_CF, META_ROW_KEY, ROW_FAMILIES,
+    APPLIED_KEY, BODIES_CF, DIGEST_KEY, DbKey, JOBS_CF, META_CF, META_ROW_KEY, ROW_FAMILIES,
+    locate_row,
 };
 use crate::codec;
 use crate::rocks;
+
+/// An encoded row, and its body if it is a job.
+pub(super) type StoredRow = (Bytes, Option<Bytes>);
 
 /// The stored state at one applied index, backed by a RocksDB snapshot. Later writes are not
 /// visible, and data that is deleted later stays on disk until the view is dropped.
@@ -26,13 +32,45 @@ impl<'a> ReadView<'a> {
         Self { db, db_snapshot }
     }
 
-    fn get_meta(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        let meta = &rocks::family(self.db, META_CF)?;
+    fn get(&self, family: &str, key: &[u8]) -> io::Result<Option<Bytes>> {
+        let family = &rocks::family(self.db, family)?;
         let value = self
             .db_snapshot
-            .get_cf(meta, key)
+            .get_cf_opt(family, key, uncached_reads())
             .map_err(rocks::io_error)?;
         Ok(value.map(Bytes::from))
+    }
+
+    fn get_meta(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        self.get(META_CF, key)
+    }
+
+    fn iterate(&self, family: &str) -> io::Result<DBIterator<'_>> {
+        let family = &rocks::family(self.db, family)?;
+        Ok(self
+            .db_snapshot
+            .iterator_cf_opt(family, uncached_reads(), IteratorMode::Start))
+    }
+
+    /// Returns one encoded row, if it exists.
+    pub(super) fn row(&self, key: Key) -> io::Result<Option<Bytes>> {
+        let (family, key) = locate_row(key);
+        self.get(family, key.as_ref())
+    }
+
+    /// Returns a job's body, which is empty if none is stored.
+    pub(super) fn body(&self, job: JobId) -> io::Result<Bytes> {
+        let body = self.get(BODIES_CF, DbKey::numbers(&[job.0]).as_ref())?;
+        Ok(body.unwrap_or_default())
+    }
+
+    /// Returns the encoded rows of one column family.
+    pub(super) fn family_rows(
+        &self,
+        family: &str,
+    ) -> io::Result<impl Iterator<Item = io::Result<Bytes>> + use<'_, 'a>> {
+        let items = self.iterate(family)?;
+        Ok(items.map(|item| Ok(item.map_err(rocks::io_error)?.1.into())))
     }
 
     /// Returns the applied position of the state in this view.
@@ -60,29 +98,25 @@ impl<'a> ReadView<'a> {
     /// know. The jobs come last, and only they have a body.
     pub(super) fn rows(
         &self,
-    ) -> io::Result<impl Iterator<Item = io::Result<(Bytes, Option<Bytes>)>> + use<'_, 'a>> {
-        let iterate = |name: &str| -> io::Result<DBIterator<'_>> {
-            let family = &rocks::family(self.db, name)?;
-            let mut read_options = ReadOptions::default();
-            read_options.fill_cache(false);
-            Ok(self
-                .db_snapshot
-                .iterator_cf_opt(family, read_options, IteratorMode::Start))
-        };
+    ) -> io::Result<impl Iterator<Item = io::Result<StoredRow>> + use<'_, 'a>> {
         let mut other_rows = Vec::new();
         for name in ROW_FAMILIES.into_iter().filter(|name| *name != JOBS_CF) {
-            other_rows.push(iterate(name)?);
+            other_rows.push(self.family_rows(name)?);
         }
-        let other_rows = other_rows.into_iter().flatten().map(|item| {
-            let (_, row) = item.map_err(rocks::io_error)?;
-            Ok((Bytes::from(row), None))
-        });
+        let other_rows = other_rows.into_iter().flatten().map(|row| Ok((row?, None)));
         let jobs = JobsWithBodies {
-            jobs: iterate(JOBS_CF)?,
-            bodies: iterate(BODIES_CF)?.peekable(),
+            jobs: self.iterate(JOBS_CF)?,
+            bodies: self.iterate(BODIES_CF)?.peekable(),
         };
         Ok(other_rows.chain(jobs))
     }
+}
+
+/// A backup must not evict the blocks that clients need.
+fn uncached_reads() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options
 }
 
 /// Joins jobs with their bodies. Both column families use the job ID as the key, so one pass over
@@ -110,7 +144,7 @@ impl JobsWithBodies<'_> {
 }
 
 impl Iterator for JobsWithBodies<'_> {
-    type Item = io::Result<(Bytes, Option<Bytes>)>;
+    type Item = io::Result<StoredRow>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let item = self.jobs.next()?.map_err(rocks::io_error);

@@ -44,6 +44,10 @@ fn populated_replica(dir: &TestDir) -> Replica {
 }
 
 pub(super) fn write_backup(node: &Replica) -> Vec<u8> {
+    write_backup_of(node, None)
+}
+
+fn write_backup_of(node: &Replica, only_tubes: Option<&str>) -> Vec<u8> {
     let state = &node.store.state;
     let point = state.begin_backup(&node.machine).unwrap();
     let metadata = BackupMetadata {
@@ -53,6 +57,7 @@ pub(super) fn write_backup(node: &Replica) -> Vec<u8> {
         version: "0.1.0".to_owned(),
         cluster_time: None,
         wall_ms: 1_800_000_000_000,
+        only_tubes: only_tubes.map(str::to_owned),
     };
     let mut backup = Vec::new();
     let mut out = |chunk: Vec<u8>| {
@@ -83,6 +88,26 @@ pub(super) fn restore_backup(
     let mut reader = BackupReader::open(backup)?;
     let options = dir.options.clone();
     restore(&dir.path(), &mut reader, &new_node(), options, |_| ())
+}
+
+#[test]
+fn a_copy_of_some_tubes_has_only_their_jobs_and_cannot_be_restored() {
+    let source = TestDir::new();
+    let node = populated_replica(&source);
+    let whole_bytes = node.machine.server().job_bytes;
+    for (pattern, jobs, bytes) in [
+        ("default", 40, whole_bytes),
+        ("def*", 40, whole_bytes),
+        ("def", 0, 0),
+        ("other*", 0, 0),
+    ] {
+        let copy = write_backup_of(&node, Some(pattern));
+        let end = find_trailer(&copy).unwrap();
+        assert_eq!(end.ready + end.reserved + end.delayed + end.buried, jobs);
+        assert_eq!(end.body_bytes, bytes);
+        let refusal = restore_backup(&TestDir::new(), &copy).unwrap_err();
+        assert!(refusal.to_string().contains(pattern), "{refusal}");
+    }
 }
 
 #[test]

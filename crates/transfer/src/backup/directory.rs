@@ -88,7 +88,7 @@ fn paths_in(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
 /// The backups in `directory` and in its subdirectories for shards, newest first. They are ordered
 /// by the time in their headers, because copying a file can change its name and modification time.
 /// Backups with an unreadable header come first, since they may be the newest. Partial and
-/// unrelated files are omitted.
+/// unrelated files are omitted, and so are the copies of a move.
 fn entries(directory: &Path) -> Result<Vec<BackupEntry>, Failure> {
     let mut paths = Vec::new();
     for path in paths_in(directory)? {
@@ -112,7 +112,11 @@ fn entries(directory: &Path) -> Result<Vec<BackupEntry>, Failure> {
                 | BackupError::Read(_)
                 | BackupError::Truncated { length: 0, .. })
         );
-        if !is_unrelated || is_named_as_backup {
+        let has_only_some_tubes = entry
+            .header
+            .as_ref()
+            .is_ok_and(|header| !header.only_tubes.is_empty());
+        if !has_only_some_tubes && (!is_unrelated || is_named_as_backup) {
             entries.push(entry);
         }
     }

@@ -35,18 +35,30 @@ pub(super) fn receive(
     Ok(reader)
 }
 
-/// Writes a current backup of `group` to `path`, which it replaces. Unlike `backup save`, this does
-/// not count as the shard's latest backup in the metrics, because the file is temporary.
-pub(crate) fn save_shard(admin: &Client, group: GroupId, path: &Path) -> Result<(), Failure> {
+/// Writes a current copy of the tubes of `pattern` in `group` to `path`, which it replaces. An older
+/// node sends the whole shard. Neither counts as the shard's latest backup in the metrics.
+pub(crate) fn save_tubes(
+    admin: &Client,
+    group: GroupId,
+    pattern: &str,
+    path: &Path,
+) -> Result<(), Failure> {
     let mut target = BackupTarget::create(path, true, None)?;
-    receive(
-        admin,
-        &format!("group={group}"),
-        Some(group),
-        &mut target,
-        false,
-    )?;
+    let query = tubes_query(group, pattern);
+    receive(admin, &query, Some(group), &mut target, false)?;
     target.finish().map(drop)
+}
+
+/// Starts the same copy and cancels it, to see whether a node can serve it now.
+pub(crate) fn probe_tubes(admin: &Client, group: GroupId, pattern: &str) -> Result<(), Failure> {
+    let query = tubes_query(group, pattern);
+    admin.stream(&format!("/v1/backup?{query}")).map(drop)
+}
+
+fn tubes_query(group: GroupId, pattern: &str) -> String {
+    let fields = [("group", group.to_string()), ("tubes", pattern.to_owned())];
+    // Pairs of strings always have an encoding.
+    serde_urlencoded::to_string(fields).unwrap_or_default()
 }
 
 fn download_failure(name: &str, error: BackupError) -> Failure {

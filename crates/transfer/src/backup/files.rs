@@ -258,10 +258,13 @@ fn is_abandoned(dir: &Path, name: &str) -> bool {
         && File::open(dir.join(name)).is_ok_and(|file| lock(&file).is_ok())
 }
 
-/// Returns whether the file at `path` has a backup header that names `cluster`.
+/// Returns whether the file at `path` has the header of a whole backup of `cluster`.
 fn belongs_to(path: &Path, cluster: &[u8]) -> bool {
     let opened = File::open(path).ok().map(BackupReader::open);
-    opened.is_some_and(|reader| reader.is_ok_and(|reader| reader.header().cluster == cluster))
+    let Some(Ok(reader)) = opened else {
+        return false;
+    };
+    reader.header().cluster == cluster && reader.header().only_tubes.is_empty()
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ pub fn backup_failure(name: &str, error: &BackupError) -> Failure {
     let exit = match error {
         BackupError::TooNew { .. } => Exit::Incompatible,
         BackupError::Read(_) | BackupError::Write(_) => Exit::Disk,
+        BackupError::OnlyTubes(_) => Exit::Failed,
         _ => Exit::Damaged,
     };
     let hint = match error {

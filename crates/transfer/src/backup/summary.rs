@@ -31,6 +31,9 @@ pub struct BackupSummary {
     term: u64,
     index: u64,
     digest: String,
+    /// The pattern of its tubes, if it is the copy of a move.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    only_tubes: String,
     /// The backup's shard and the clusters from which its cluster descends, or `None` if the first
     /// block is unreadable.
     #[serde(flatten)]
@@ -93,6 +96,7 @@ impl BackupSummary {
             term: position.term,
             index: position.index,
             digest: format!("{:016x}", header.digest),
+            only_tubes: header.only_tubes.clone(),
             lineage: lineage.map(|lineage| Lineage {
                 group: lineage.group,
                 ancestors: lineage.ancestors.iter().map(ToString::to_string).collect(),
@@ -152,8 +156,12 @@ impl BackupSummary {
             .group()
             .map_or("unknown".to_owned(), |group| group.to_string());
         let cluster = self.cluster.as_deref().unwrap_or("unknown");
+        let scope = match self.only_tubes.as_str() {
+            "" => String::new(),
+            pattern => format!("the copy of a move, with only the tubes {pattern:?}\n"),
+        };
         format!(
-            "{jobs}\n\
+            "{scope}{jobs}\n\
              written {written} ({age} ago) by {name}, Trellis {version}, feature level {feature_level}\n\
              shard {group}, cluster {cluster}, entry {term}/{index}, digest {digest}\n\
              {bytes} bytes\n"

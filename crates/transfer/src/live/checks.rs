@@ -6,16 +6,16 @@ use trellis_types::Seconds;
 use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::{
-    client::ServerError,
     endpoint::Endpoint,
     report::job_count_text,
+    server_error::ServerError,
     sink::server::Target,
     source::server::{Source, SourceTube},
 };
 
 /// Warns and returns true unless the source is known to list all its tubes. The probe has its own
 /// connection, so that its failure does not stop the import.
-pub(super) fn warn_of_hidden_tubes(from: Endpoint<'_>) -> bool {
+pub(super) fn warn_of_hidden_tubes(from: &Endpoint<'_>) -> bool {
     let is_restricted =
         Source::connect(from).and_then(|mut source| source.client.is_restricted(""));
     let warning = match is_restricted {

@@ -11,9 +11,7 @@ use trellis_cli::client::{Client, ClientError, Credentials};
 use trellis_queue::Feature;
 
 use crate::{
-    client::{BeanstalkClient, ServerError},
-    endpoint::Endpoint,
-    sink::api,
+    client::BeanstalkClient, endpoint::Endpoint, server_error::ServerError, sink::api,
     source::server::SourceTube,
 };
 
@@ -91,12 +89,12 @@ impl Risk {
 /// Returns the warnings for a live import of `tubes`, of which the last names the safe route. There
 /// are none if the tubes are known to keep their jobs.
 pub(super) fn warnings(
-    from: Endpoint<'_>,
+    from: &Endpoint<'_>,
     credentials: &Credentials,
     tubes: &[SourceTube],
 ) -> Result<Vec<String>, ServerError> {
     // The search for the API creates a temporary tube, which ends with this connection.
-    let mut client = BeanstalkClient::connect(from)?;
+    let mut client = from.connect_with(BeanstalkClient::connect)?;
     if tubes.is_empty()
         || !client.is_trellis()?
         || client.stat("trellis-feature-level")? < u64::from(Feature::ManagedQueues.level())

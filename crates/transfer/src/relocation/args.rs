@@ -14,8 +14,9 @@ pub struct RelocateArgs {
     /// them by its name.
     #[arg(long, value_name = "GROUP", required = true, value_delimiter = ',')]
     pub group: Vec<u16>,
-    /// Directory for the copy of the jobs and the state of the move. It needs room for a backup of
-    /// the old shard. Use a new one for each move, and the same one to finish an interrupted move.
+    /// Directory for the copy of the jobs and the state of the move. It needs room for twice the
+    /// tenant's jobs. Use a new one for each move, and the same one to finish an interrupted move,
+    /// so give an absolute path.
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
     /// How long to wait for the jobs in flight.

@@ -8,16 +8,23 @@
 //! 2. `target` creates the queues in their new shard, and imports the copies.
 //!
 //! `state` records each step before the next one depends on it, and every step can be repeated. The
-//! same command therefore finishes an interrupted move. See ADR 0044.
+//! same command therefore finishes an interrupted move, and `mark` keeps other commands away from
+//! it. See ADRs 0044 and 0049.
 
 mod args;
 mod copies;
+mod estimate;
+mod mark;
+mod originals;
 mod plan;
 mod reassignment;
 mod remote;
+mod room;
 mod source;
 mod state;
 mod target;
+
+use std::path::{self, Path};
 
 use trellis_cli::{
     confirm::confirmed,
@@ -28,6 +35,7 @@ use trellis_cli::{
 pub use args::RelocateArgs;
 
 use self::{
+    mark::Mark,
     plan::Plan,
     reassignment::Reassignment,
     remote::Remote,
@@ -39,16 +47,20 @@ use self::{
 pub fn run(args: &RelocateArgs) -> Result<(), Failure> {
     let reassignment = Reassignment::parse(&args.pattern, &args.group)?;
     let mut remote = Remote::connect(args)?;
-    let mut directory = match Directory::open(&args.dir)? {
+    // Messages name the directory, and the user may repeat the command elsewhere.
+    let path = path::absolute(&args.dir)
+        .map_err(|error| Failure::new(Exit::Usage, format!("--dir: {error}")))?;
+    let mut directory = match Directory::open(&path)? {
         Some(directory) => {
             plan::check_resumable(&remote, &reassignment, &directory, args.abort)?;
             directory
         }
         None if args.abort => {
-            let reason = format!("{} has no move to abort", args.dir.display());
+            mark::check_no_other(&remote.overview()?, &reassignment.pattern, None)?;
+            let reason = format!("{} has no move to abort", path.display());
             return Err(Failure::new(Exit::Failed, reason));
         }
-        None => match start(&remote, &reassignment, args)? {
+        None => match start(&remote, &reassignment, &path, args)? {
             Some(directory) => directory,
             None => return Ok(()),
         },
@@ -61,6 +73,9 @@ pub fn run(args: &RelocateArgs) -> Result<(), Failure> {
         return Ok(());
     }
     if args.confirm.dry_run {
+        if args.abort {
+            originals::preview_abort(&remote, &directory.state)?;
+        }
         let action = if args.abort { "abort" } else { "continue" };
         let progress = directory.state.describe();
         print(&format!("would {action} the move, in which {progress}\n"));
@@ -68,7 +83,7 @@ pub fn run(args: &RelocateArgs) -> Result<(), Failure> {
     }
     remote.start_retrying()?;
     if args.abort {
-        source::reopen(&remote, directory)?;
+        abort(&remote, directory)?;
         print(
             "aborted the move; the queues are open or paused as before, and converted tubes remain queues\n",
         );
@@ -83,14 +98,15 @@ pub fn run(args: &RelocateArgs) -> Result<(), Failure> {
 fn start(
     remote: &Remote,
     reassignment: &Reassignment,
+    path: &Path,
     args: &RelocateArgs,
 ) -> Result<Option<Directory>, Failure> {
     let plan = Plan::check(remote, reassignment)
         .map_err(|failure| failure.context("nothing was changed"))?;
     let Some(plan) = plan else {
         print(&format!(
-            "{reassignment} is already in effect. If a move was interrupted, its jobs may still be in its \
-             directory: repeat the command with that --dir\n"
+            "{reassignment} is already in effect, and no move is marked as unfinished. Version 0.7.0 leaves no \
+             mark: if its move was interrupted, repeat the command with that --dir\n"
         ));
         return Ok(None);
     };
@@ -99,7 +115,7 @@ fn start(
         return Ok(None);
     }
     let state = State::new(reassignment.clone(), plan.clusters);
-    Directory::create(&args.dir, state).map(Some)
+    Directory::create(path, state).map(Some)
 }
 
 fn check_abortable(directory: &Directory) -> Result<(), Failure> {
@@ -126,40 +142,83 @@ fn finish(
 ) -> Result<(), Failure> {
     // Nothing more may be deleted if an earlier copy has become unreadable.
     let mut copies = copies::load_recorded(directory)?;
+    if directory.state.stage != Stage::Finished {
+        add_mark(remote, directory)?;
+    }
     if directory.state.stage == Stage::Emptying {
         let mut source = Source {
             remote,
             reassignment,
             directory,
             copies: &mut copies,
+            failed_copies: 0,
         };
         source.empty_and_place(args.wait)?;
     }
     target::fill(remote, directory, copies)
 }
 
-/// Adds the next step to an error. A refusal before any deletion also reopens the queues, because
-/// repeating the command would not help the tenant.
+/// Marks the move in the cluster, and fails if another one has been marked meanwhile.
+fn add_mark(remote: &Remote, directory: &mut Directory) -> Result<(), Failure> {
+    let Reassignment { pattern, groups } = directory.state.reassignment.clone();
+    let recorded = &mut directory.state.mark;
+    let mark = recorded.get_or_insert_with(|| Mark::new(&pattern)).clone();
+    directory.save()?;
+    let overview = mark.add(remote, &groups)?;
+    if !directory.state.is_marked {
+        mark::check_no_other(&overview, &pattern, Some(&mark))?;
+        directory.state.is_marked = true;
+        directory.save()?;
+    }
+    Ok(())
+}
+
+/// Undoes a move that has deleted nothing, and clears its directory. An error says what remains.
+fn abort(remote: &Remote, directory: Directory) -> Result<(), Failure> {
+    let repeat = format!(
+        "repeat the command with --dir {} --abort",
+        directory.path().display()
+    );
+    originals::restore_all(remote, &directory.state).map_err(|failure| {
+        let reason = format!(
+            "THE QUEUES MAY STILL BE CLOSED AND PAUSED ({}): {repeat}",
+            failure.message
+        );
+        Failure::new(failure.exit, reason)
+    })?;
+    if let Some(mark) = &directory.state.mark {
+        mark.remove(remote).map_err(|failure| {
+            let reason = format!(
+                "the queues are as before, but the move is still marked ({}): once all shards respond, {repeat}",
+                failure.message
+            );
+            Failure::new(failure.exit, reason)
+        })?;
+    }
+    directory.clear()
+}
+
+/// Adds the next step to an error. If nothing has been deleted, this also reopens the queues.
 fn after_failure(failure: Failure, remote: &Remote, directory: Directory) -> Failure {
-    let may_succeed_later = matches!(failure.exit, Exit::Temporary | Exit::Unreachable);
-    let next_step = if !directory.state.is_abortable() {
+    let path = directory.path().display().to_string();
+    let next_step = if directory.state.stage == Stage::Finished {
         format!(
-            "Keep {}, which may hold the only copy of some jobs, and repeat the command",
-            directory.path().display()
+            "All jobs have moved. To remove the move's mark, repeat the command with --dir {path}"
         )
-    } else if may_succeed_later {
-        "No job was deleted, but the queues may be stopped. Repeat the command, or add --abort to reopen them".to_owned()
+    } else if !directory.state.is_abortable() {
+        format!(
+            "Keep {path}, which may hold the only copy of some jobs, and repeat the command with that --dir. Until \
+             then, the queues may be stopped"
+        )
     } else {
         notice("reopening the queues");
-        match source::reopen(remote, directory) {
+        remote.clear_interrupt();
+        match abort(remote, directory) {
             Ok(()) => {
                 "No job was moved, and the queues are as before; converted tubes remain queues"
                     .to_owned()
             }
-            Err(error) => format!(
-                "No job was deleted, but the queues were not reopened ({}). Repeat the command with --abort",
-                error.message
-            ),
+            Err(error) => format!("No job was deleted; {}", error.message),
         }
     };
     Failure::new(failure.exit, format!("{}. {next_step}", failure.message))

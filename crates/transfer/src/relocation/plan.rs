@@ -1,10 +1,6 @@
 //! The checks before a move changes anything, and the plan that the user confirms.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    thread,
-    time::{Duration, Instant},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 use trellis_api::{
@@ -13,29 +9,26 @@ use trellis_api::{
     assessment::WarningKind,
     cluster::{Cluster, Group},
     queues::{ProposedChange, Queue, QueueSummary},
-    routes::{ListSchedules, PreviewQueue, ShowCluster},
+    routes::{ListSchedules, PreviewQueue},
     schedules::ScheduleQuery,
 };
 use trellis_cli::{
     exit::{Exit, Failure},
-    output::align_columns,
+    output::{align_columns, format_duration},
     queues::backlog,
 };
 use trellis_queue::Feature;
 use trellis_types::{GroupId, SCHEDULE_QUEUE_PREFIX, TubeName, limits, manual_link};
 
 use super::{
+    estimate::describe_stop,
+    mark,
     reassignment::{Owners, Reassignment, Route},
     remote::{Remote, change_each, tube_name},
+    room::{Fill, Need},
     state::{Directory, Stage},
 };
-use crate::{
-    copier::RETRY_DELAY,
-    report::{job_count_text, with_commas},
-};
-
-/// How long a node that has just started may take to learn the levels of the other shards.
-const LEVELS_WAIT: Duration = Duration::from_secs(5);
+use crate::report::{job_count_text, with_commas};
 
 /// A move that nothing is known to prevent.
 pub(super) struct Plan {
@@ -45,6 +38,8 @@ pub(super) struct Plan {
     queues: BTreeMap<TubeName, (Route, Queue)>,
     /// The schedules that send to these queues.
     schedules: Vec<String>,
+    /// What the user must know about the time for which producers are refused.
+    stop: String,
 }
 
 pub(super) fn job_total(tube: &QueueSummary) -> u64 {
@@ -62,10 +57,11 @@ impl Plan {
         reassignment: &Reassignment,
     ) -> Result<Option<Self>, Failure> {
         let overview = overview_with_levels(remote)?;
-        check_rule(reassignment, &overview)?;
+        mark::check_no_other(&overview, &reassignment.pattern, None)?;
         if reassignment.is_in_effect(&overview) {
             return Ok(None);
         }
+        check_rule(reassignment, &overview)?;
         let cluster = read_cluster(remote, &overview)?;
         let owners = reassignment.owners(&overview);
         let tubes = remote.list("")?;
@@ -78,7 +74,17 @@ impl Plan {
             }
         }
         let sources: BTreeSet<_> = queues.values().map(|(route, _)| route.from).collect();
+        let is_neighbor =
+            |name| owners.route(name).is_none() && sources.contains(&owners.after(name));
+        let neighbors = tubes.iter().filter(|(name, _)| is_neighbor(name));
+        let mut source_groups: Vec<_> = cluster.groups.iter().collect();
+        source_groups.retain(|group| sources.contains(&group.group));
         let plan = Self {
+            stop: describe_stop(
+                queues.values().map(|(_, queue)| queue),
+                neighbors.map(|(_, tube)| job_total(tube)).sum(),
+                &source_groups,
+            ),
             clusters: check_shards(&overview, |group| {
                 sources.contains(&group) || reassignment.groups.contains(&group)
             })?,
@@ -89,6 +95,9 @@ impl Plan {
         plan.check_queues(&owners)?;
         for group in &cluster.groups {
             check_not_stranded(group)?;
+            if !reassignment.groups.contains(&group.group) {
+                continue;
+            }
             let stays = |name| owners.route(name).is_none() && owners.after(name) == group.group;
             let staying = tubes
                 .iter()
@@ -140,47 +149,25 @@ impl Plan {
         Ok(())
     }
 
-    /// Refuses a shard that certainly lacks room. Keys, labels and new jobs need more than this.
+    /// Refuses a new shard that certainly lacks room. The move repeats this with the copy.
     fn check_room(&self, group: &Group, staying_queues: u64) -> Result<(), Failure> {
-        let arriving = self.queues.values();
-        let arriving = arriving.filter(|(route, _)| route.to == group.group);
-        let queues = staying_queues + arriving.clone().count() as u64;
-        let jobs: u64 = arriving.clone().map(|(_, queue)| backlog(queue)).sum();
-        let bytes: u64 = arriving.map(|(_, queue)| queue.bytes).sum();
-        let free_memory = group
-            .memory
-            .map(|memory| memory.allowed.saturating_sub(memory.used));
-        let disks = group
-            .members
-            .iter()
-            .filter_map(|member| member.disk.as_ref());
-        // Release 0.6.0 reports only its disks.
-        let free_disk = group.job_bytes_free.or(disks.map(|disk| disk.free).min());
-        if group.job_bytes_free == Some(0) && self.reassignment.groups.contains(&group.group) {
-            return Err(refusal(format!(
-                "shard {} refuses puts; run `trellis health` on one of its nodes",
-                group.group
-            )));
-        }
-        for (unit, needed, available) in [
-            ("queues", queues, Some(limits::QUEUES_MAX)),
-            (
-                "bytes of memory",
-                jobs * limits::JOB_MEMORY_BYTES,
-                free_memory,
-            ),
-            ("bytes of jobs", bytes, free_disk),
-        ] {
-            if let Some(available) = available.filter(|available| *available < needed) {
-                return Err(refusal(format!(
-                    "shard {} would need room for {} {unit}, but has room for only {}",
-                    group.group,
-                    with_commas(needed),
-                    with_commas(available)
-                )));
+        let mut queues = staying_queues;
+        let mut need = Need::default();
+        for (route, queue) in self.queues.values() {
+            if route.to == group.group {
+                queues += 1;
+                need += Need::at_least(queue);
             }
         }
-        Ok(())
+        if queues > limits::QUEUES_MAX {
+            return Err(refusal(format!(
+                "shard {} would need room for {} queues, but has room for only {}",
+                group.group,
+                with_commas(queues),
+                with_commas(limits::QUEUES_MAX)
+            )));
+        }
+        need.check(group, Fill::WithHeadroom)
     }
 
     /// Returns what the user is asked to confirm.
@@ -208,7 +195,8 @@ impl Plan {
             ]);
         }
         let mut text = align_columns(&rows);
-        text += "Workers get no jobs from these queues during the move, and producers are refused or delayed.\n\
+        text += &self.stop;
+        text += "Workers get no jobs from these queues until the import begins.\n\
                  New jobs can overtake the old ones. Plain tubes that appear meanwhile are converted too.\n\
                  These do not move: job IDs and ages, deduplication IDs, history, unresolved failed jobs, statistics and schedules.\n";
         if !self.schedules.is_empty() {
@@ -243,6 +231,16 @@ fn notes(queue: &Queue) -> Vec<String> {
     if queue.pause_left_s > 0 {
         notes.push("stays paused".to_owned());
     }
+    if let Some(retention_s) = queue
+        .settings
+        .as_ref()
+        .and_then(|settings| settings.retention_s)
+    {
+        let retention = format_duration(retention_s.into());
+        notes.push(format!(
+            "its retention of {retention} is lifted during the move"
+        ));
+    }
     if queue.failed_jobs > 0 {
         notes.push(format!(
             "loses unresolved failed jobs: {}",
@@ -265,18 +263,15 @@ fn notes(queue: &Queue) -> Vec<String> {
     notes
 }
 
+/// A node that has just started does not know the levels of the other shards yet.
 fn overview_with_levels(remote: &Remote) -> Result<GroupsOverview, Failure> {
-    let deadline = Instant::now() + LEVELS_WAIT;
-    loop {
-        let overview = remote.settled_overview()?;
-        let has_levels = overview
-            .groups
-            .iter()
-            .all(|listed| listed.feature_level.is_some());
-        if has_levels || Instant::now() >= deadline {
-            return Ok(overview);
-        }
-        thread::sleep(RETRY_DELAY);
+    let has_levels = |overview: &GroupsOverview| {
+        let mut groups = overview.groups.iter();
+        groups.all(|listed| listed.feature_level.is_some())
+    };
+    match remote.wait_for_overview(has_levels)? {
+        Some(overview) => Ok(overview),
+        None => remote.settled_overview(),
     }
 }
 
@@ -306,9 +301,10 @@ fn check_rule(reassignment: &Reassignment, overview: &GroupsOverview) -> Result<
         return Err(refusal("the cluster has only one shard".to_owned()));
     }
     let is_new = reassignment.listed_rule(overview).is_none();
-    if is_new && overview.rules.len() >= limits::ROUTING_RULES_MAX {
+    // The mark is a rule too.
+    if overview.rules.len() + usize::from(is_new) >= limits::ROUTING_RULES_MAX {
         return Err(refusal(format!(
-            "the limit of {} placement rules has been reached",
+            "the move would exceed the limit of {} placement rules",
             limits::ROUTING_RULES_MAX
         )));
     }
@@ -349,7 +345,7 @@ fn check_shards(
 
 /// Reads the shards through the API, and checks that `overview` describes the same ones.
 fn read_cluster(remote: &Remote, overview: &GroupsOverview) -> Result<Cluster, Failure> {
-    let cluster = remote.call(&ShowCluster::request((), ()))?.parse()?;
+    let cluster = remote.cluster()?;
     let addresses: BTreeSet<_> = overview
         .groups
         .iter()
@@ -440,10 +436,34 @@ pub(super) fn check_resumable(
             ));
         }
     }
-    if state.stage == Stage::Emptying && !is_abort {
+    if state.stage != Stage::Finished {
+        check_mark(remote, directory)?;
+    }
+    if state.stage != Stage::Finished && !is_abort {
         check_admin_permissions(remote)?;
     }
     read_cluster(remote, &overview).map(drop)
+}
+
+/// Refuses a move whose mark is missing, if someone may have handled its jobs by other means.
+fn check_mark(remote: &Remote, directory: &Directory) -> Result<(), Failure> {
+    let state = &directory.state;
+    let own = state.mark.as_ref();
+    let is_listed = |overview: &GroupsOverview| own.is_some_and(|mark| mark.is_listed(overview));
+    let overview = remote.overview()?;
+    if is_listed(&overview) {
+        return Ok(());
+    }
+    mark::check_no_other(&overview, &state.reassignment.pattern, own)?;
+    if state.is_marked && !state.is_abortable() && remote.wait_for_overview(is_listed)?.is_none() {
+        return Err(refusal(format!(
+            "the mark of this move was removed from the placement rules, so its jobs may have been imported by \
+             hand. If they were not, import the copies in {} as in {}",
+            directory.path().display(),
+            manual_link("docs/operations/moving-a-tenant.md#if-a-shard-is-lost")
+        )));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -454,7 +474,7 @@ mod tests {
     fn a_shard_without_room_is_refused() {
         let queue = json!({
             "name": "a", "managed": false, "ready": 10, "delayed": 0, "in_flight": 0, "buried": 0,
-            "waiting": 0, "bytes": 500, "pause_left_s": 0,
+            "waiting": 0, "bytes": 400, "pause_left_s": 0,
         });
         let route = Route {
             from: GroupId(0),
@@ -466,20 +486,19 @@ mod tests {
             reassignment: Reassignment::parse("a", &[1]).expect("a pattern"),
             queues: BTreeMap::from([(tube_name("a").expect("a name"), (route, queue))]),
             schedules: Vec::new(),
+            stop: String::new(),
         };
-        let memory = 10 * limits::JOB_MEMORY_BYTES;
-        for (shard, job_bytes_free, free_memory, queues, expected) in [
-            (1, 500, memory, 0, None),
-            (0, 0, 0, 0, None),
-            (1, 0, memory, 0, Some("refuses puts")),
-            (1, 499, memory, 0, Some("500 bytes of jobs")),
-            (1, 500, memory - 1, 0, Some("bytes of memory")),
-            (1, 500, memory, limits::QUEUES_MAX, Some("queues")),
+        let jobs = 10 * limits::JOB_MEMORY_BYTES;
+        for (job_bytes_free, memory, queues, expected) in [
+            (500, 2 * jobs, 0, None),
+            (499, 2 * jobs, 0, Some("400 bytes of jobs")),
+            (500, jobs, 0, Some("bytes of memory")),
+            (500, 2 * jobs, limits::QUEUES_MAX, Some("queues")),
         ] {
             let group = json!({
-                "group": shard, "queues": [], "silent": false, "members": [],
+                "group": 1, "queues": [], "silent": false, "members": [],
                 "job_bytes_free": job_bytes_free,
-                "memory": { "used": 7, "allowed": 7 + free_memory },
+                "memory": { "used": 0, "allowed": memory },
             });
             let group = serde_json::from_value(group).expect("a shard");
             match (plan.check_room(&group, queues), expected) {

@@ -6,14 +6,15 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use trellis_api::{
     Code, Operation, Request,
     admin::GroupsOverview,
+    cluster::Cluster,
     queues::{Pause, QueueQuery, QueueSummary},
-    routes::{ListQueues, PatchQueue, PauseQueue, ResumeQueue},
+    routes::{ListQueues, PatchQueue, PauseQueue, ResumeQueue, ShowCluster},
     settings::ChangedSettings,
 };
 use trellis_cli::{
@@ -30,6 +31,10 @@ use crate::copier::{OUTAGE_MAX, RETRY_DELAY};
 /// How many queues are changed at the same time. Concurrent commands share a sync, so that
 /// thousands of queues can be deleted within the wait of one placement.
 const CONCURRENCY: usize = 16;
+
+/// How long a node may take to learn of a new placement rule, or of the other shards' levels.
+const OVERVIEW_WAIT: Duration = Duration::from_secs(5);
+const OVERVIEW_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Clients for the HTTP API and the admin port of one cluster.
 pub(super) struct Remote {
@@ -51,6 +56,13 @@ impl Remote {
     pub(super) fn start_retrying(&mut self) -> Result<(), Failure> {
         self.interrupt_flag = Some(interrupt_flag()?);
         Ok(())
+    }
+
+    /// Lets requests continue after a signal, until the next one.
+    pub(super) fn clear_interrupt(&self) {
+        if let Some(flag) = &self.interrupt_flag {
+            flag.store(false, Ordering::SeqCst);
+        }
     }
 
     pub(super) fn check_interrupted(&self) -> Result<(), Failure> {
@@ -118,13 +130,39 @@ impl Remote {
 
     /// Returns the shards and rules at a moment when no placement is in progress.
     pub(super) fn settled_overview(&self) -> Result<GroupsOverview, Failure> {
-        Ok(self.retry(|| {
-            let overview = self.read_overview()?;
-            match overview.rules.iter().find(|rule| rule.placing) {
-                Some(rule) => Err(temporary(format!("{} is being placed", rule.pattern))),
-                None => Ok(overview),
+        Ok(self.retry(|| self.read_settled_overview())?)
+    }
+
+    /// One attempt of [`Self::settled_overview`].
+    pub(super) fn read_settled_overview(&self) -> Result<GroupsOverview, ClientError> {
+        let overview = self.read_overview()?;
+        match overview.rules.iter().find(|rule| rule.placing) {
+            Some(rule) => Err(temporary(format!("{} is being placed", rule.pattern))),
+            None => Ok(overview),
+        }
+    }
+
+    /// Returns the first settled overview that `is_expected` accepts, unless that takes longer than
+    /// a node needs to catch up.
+    pub(super) fn wait_for_overview(
+        &self,
+        is_expected: impl Fn(&GroupsOverview) -> bool,
+    ) -> Result<Option<GroupsOverview>, Failure> {
+        let deadline = Instant::now() + OVERVIEW_WAIT;
+        loop {
+            let overview = self.settled_overview()?;
+            if is_expected(&overview) {
+                return Ok(Some(overview));
             }
-        })?)
+            if Instant::now() >= deadline {
+                return Ok(None);
+            }
+            thread::sleep(OVERVIEW_POLL_INTERVAL);
+        }
+    }
+
+    pub(super) fn cluster(&self) -> Result<Cluster, Failure> {
+        Ok(self.call(&ShowCluster::request((), ()))?.parse()?)
     }
 
     fn read_overview(&self) -> Result<GroupsOverview, Failure> {

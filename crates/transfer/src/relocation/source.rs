@@ -27,15 +27,24 @@ use trellis_types::{GroupId, JobId, TubeName, limits::BULK_MESSAGES_MAX};
 
 use super::{
     copies::JobCopy,
+    originals::retention_change,
     plan::job_total,
     reassignment::{Owners, Reassignment},
     remote::{Remote, change_each, temporary},
+    room::{Fill, Need},
     state::{Directory, Original, Stage},
 };
-use crate::{backup::save_shard, progress::Progress, report::job_count_text};
+use crate::{
+    backup::{probe_tubes, save_tubes},
+    progress::Progress,
+    report::job_count_text,
+};
 
 /// How often one run copies late arrivals and tries the placement.
 const ROUNDS_MAX: u32 = 8;
+
+/// How many copies may fail in one run. Each attempt refuses the producers for a moment.
+const FAILED_COPIES_MAX: u32 = 3;
 
 /// The longest wait that a placement accepts.
 const PLACEMENT_WAIT_S: u32 = 20;
@@ -54,6 +63,7 @@ pub(super) struct Source<'a> {
     pub(super) directory: &'a mut Directory,
     /// The recorded copies, oldest first.
     pub(super) copies: &'a mut Vec<JobCopy>,
+    pub(super) failed_copies: u32,
 }
 
 impl Source<'_> {
@@ -82,7 +92,9 @@ impl Source<'_> {
     /// The inner error is an obstacle that another round may overcome.
     fn run_round(&mut self, owners: &Owners, wait_s: u64) -> Result<Result<(), String>, Failure> {
         let mut tubes = self.stop_queues(owners, wait_s)?;
-        if self.delete_copied_jobs()? > 0 {
+        if self.has_jobs_to_delete() {
+            self.check_room(owners, &[])?;
+            self.delete_copied_jobs()?;
             let current = self.moving_tubes(owners)?.into_iter();
             tubes = current
                 .filter(|(name, _)| tubes.contains_key(name))
@@ -98,7 +110,10 @@ impl Source<'_> {
                 |name: &&TubeName| owners.route(name).is_some_and(|route| route.from == shard);
             let queues = tubes.keys().filter(is_in_shard).cloned().collect();
             let file = Directory::copy_name(self.copies.len() + taken.len() + 1, shard);
-            let copy = self.take_copy(shard, &file, queues)?;
+            let copy = match self.take_copy(shard, &file, queues)? {
+                Ok(copy) => copy,
+                Err(failure) => return self.after_failed_copy(failure, shard, &tubes).map(Err),
+            };
             if !copy.is_at_rest() {
                 return Ok(Err("a queue was in use while it was copied".to_owned()));
             }
@@ -112,6 +127,9 @@ impl Source<'_> {
             if let Some(name) = blocking.find(|name| !tubes.contains_key(name)) {
                 return Ok(Err(format!("{name} has appeared during the copy")));
             }
+        }
+        if !taken.is_empty() {
+            self.check_room(owners, &taken)?;
         }
         for (file, copy) in taken {
             self.directory.state.copies.push(copy.to_record(file));
@@ -177,60 +195,121 @@ impl Source<'_> {
         Ok(tubes)
     }
 
-    /// Records the tubes' original state, converts the plain ones, and pauses all.
+    /// Records the tubes' original state, converts the plain ones, and pauses all. Their retention
+    /// is lifted first, because jobs would otherwise expire while workers cannot get them.
     fn pause(&mut self, tubes: &Tubes) -> Result<(), Failure> {
         notice("pausing the queues");
         let remote = self.remote;
         let originals = &mut self.directory.state.originals;
+        let mut with_retention = BTreeSet::new();
         for name in tubes.keys() {
-            if originals.contains_key(name) {
-                continue;
-            }
             let queue = remote.retry(|| remote.api.queue(name.as_str()))?;
             let settings = queue.as_ref().and_then(|queue| queue.settings.as_ref());
             let pause_left_s = queue.as_ref().map_or(0, |queue| queue.pause_left_s);
-            let original = Original {
+            let original = originals.entry(name.clone()).or_insert(Original {
                 closed: settings.is_some_and(|settings| settings.closed),
                 pause_left_s: u32::try_from(pause_left_s).unwrap_or(u32::MAX),
-                sqs: queue.and_then(|queue| queue.sqs),
-            };
-            originals.insert(name.clone(), original);
+                sqs: queue.as_ref().and_then(|queue| queue.sqs),
+                retention_s: None,
+            });
+            if let Some(retention_s) = settings.and_then(|settings| settings.retention_s) {
+                with_retention.insert(name);
+                // A queue that appears after its name was copied must not replace the settings.
+                if !self.copies.iter().any(|copy| copy.queues.contains(name)) {
+                    original.retention_s = Some(retention_s);
+                }
+            }
         }
         self.directory.save()?;
         change_each(tubes.keys(), |name| {
             if !tubes[name].managed {
                 convert(remote, name)?;
             }
+            if with_retention.contains(name) {
+                remote.patch(name, retention_change(None))?;
+            }
             remote.set_pause(name, u32::MAX)
         })
     }
 
+    /// The inner error is one that another attempt may overcome.
     fn take_copy(
         &self,
         shard: GroupId,
         file: &str,
         queues: BTreeSet<TubeName>,
-    ) -> Result<JobCopy, Failure> {
+    ) -> Result<Result<JobCopy, Failure>, Failure> {
         let path = self.directory.path().join(file);
-        notice(&format!("copying shard {shard} to {}", path.display()));
+        notice(&format!("copying from shard {shard} to {}", path.display()));
+        self.remote.check_interrupted()?;
         let started_ms = utc::now_ms();
         // The plan has shown that the backup is permitted, so only the disk can fail for good.
-        self.remote
-            .retry(|| match save_shard(&self.remote.admin, shard, &path) {
-                Err(failure) if failure.exit != Exit::Disk => Err(temporary(failure.message)),
-                result => Ok(result?),
-            })?;
+        match save_tubes(&self.remote.admin, shard, &self.reassignment.pattern, &path) {
+            Err(failure) if failure.exit == Exit::Disk => return Err(failure),
+            Err(failure) => return Ok(Err(failure)),
+            Ok(()) => {}
+        }
         let finished_ms = utc::now_ms();
         let copy = JobCopy::read(self.directory, file, queues)?;
         copy.check_taken_between(started_ms, finished_ms)?;
-        Ok(copy)
+        Ok(Ok(copy))
     }
 
-    /// Deletes the jobs of the recorded copies from the old shards, unless that has been done, and
-    /// returns their number. It deletes by ID, so that a job that the copies lack cannot be
-    /// affected. The queues remain, and go on refusing puts however long this takes.
-    fn delete_copied_jobs(&mut self) -> Result<usize, Failure> {
-        let mut count = 0;
+    /// Lets the producers in again until the shard can start a copy, as after a failover or another
+    /// backup. Returns the obstacle that has ended this round.
+    fn after_failed_copy(
+        &mut self,
+        failure: Failure,
+        shard: GroupId,
+        tubes: &Tubes,
+    ) -> Result<String, Failure> {
+        let obstacle = format!("shard {shard} gave no copy: {}", failure.message);
+        self.failed_copies += 1;
+        if self.failed_copies >= FAILED_COPIES_MAX {
+            return Err(Failure::new(Exit::Temporary, obstacle));
+        }
+        let remote = self.remote;
+        let originals = &self.directory.state.originals;
+        change_each(tubes.keys(), |name| {
+            remote.set_closed(name, originals[name].closed)
+        })?;
+        remote.retry(|| {
+            probe_tubes(&remote.admin, shard, &self.reassignment.pattern)
+                .map_err(|failure| temporary(failure.message))
+        })?;
+        Ok(obstacle)
+    }
+
+    /// Checks that the recorded copies and those in `taken` fit into their new shards.
+    fn check_room(&self, owners: &Owners, taken: &[(String, JobCopy)]) -> Result<(), Failure> {
+        let fill = if self.directory.state.is_abortable() {
+            Fill::WithHeadroom
+        } else {
+            Fill::Completely
+        };
+        let copies = self.copies.iter().chain(taken.iter().map(|(_, copy)| copy));
+        let needs = Need::of_copies(copies, owners);
+        let check = || {
+            let groups = self.remote.cluster()?.groups;
+            for (shard, need) in &needs {
+                let group = groups.iter().find(|group| group.group == *shard);
+                let group = group.ok_or_else(|| temporary(format!("shard {shard} is unknown")))?;
+                need.check(group, fill)?;
+            }
+            Ok(())
+        };
+        Ok(self.remote.retry(check)?)
+    }
+
+    fn has_jobs_to_delete(&self) -> bool {
+        let mut records = self.directory.state.copies.iter();
+        records.any(|record| (self.directory.deleted_jobs(&record.file) as u64) < record.jobs)
+    }
+
+    /// Deletes the jobs of the recorded copies from the old shards, unless that has been done. It
+    /// deletes by ID, so that a job that the copies lack cannot be affected. The queues remain, and
+    /// go on refusing puts however long this takes.
+    fn delete_copied_jobs(&mut self) -> Result<(), Failure> {
         for (index, copy) in self.copies.iter().enumerate() {
             let file = self.directory.state.copies[index].file.clone();
             let mut jobs = copy.sorted_jobs();
@@ -240,7 +319,6 @@ impl Source<'_> {
             if jobs.is_empty() {
                 continue;
             }
-            count += jobs.len();
             notice(&format!(
                 "the copy is verified; deleting {} from the old shard",
                 job_count_text(jobs.len() as u64)
@@ -260,7 +338,7 @@ impl Source<'_> {
                 progress.update(|_| format!("deleted {done} of {total} jobs"));
             }
         }
-        Ok(count)
+        Ok(())
     }
 
     /// Requests the placement, and deletes the empty queues while it holds back puts and
@@ -347,30 +425,5 @@ fn convert(remote: &Remote, name: &TubeName) -> Result<(), ClientError> {
         // A worker or an attempt without a response has converted it.
         Err(error) if error.has_code(Code::Conflict) => Ok(()),
         result => result.map(drop),
-    }
-}
-
-/// Undoes a move that has deleted nothing, and clears its directory.
-pub(super) fn reopen(remote: &Remote, directory: Directory) -> Result<(), Failure> {
-    let originals = &directory.state.originals;
-    change_each(originals.keys(), |name| {
-        restore_original(remote, name, &originals[name])
-    })?;
-    directory.clear()
-}
-
-/// Gives a queue that was not recreated its earlier state.
-pub(super) fn restore_original(
-    remote: &Remote,
-    name: &TubeName,
-    original: &Original,
-) -> Result<(), ClientError> {
-    let restored = remote
-        .set_closed(name, original.closed)
-        .and_then(|()| remote.set_pause(name, original.pause_left_s));
-    match restored {
-        // The move has not converted this tube, and so has not paused it either.
-        Err(error) if error.has_code(Code::QueueNotFound) => Ok(()),
-        result => result,
     }
 }

@@ -13,7 +13,7 @@ use trellis_api::sqs::SqsSettings;
 use trellis_cli::exit::{Exit, Failure};
 use trellis_types::{GroupId, TubeName};
 
-use super::reassignment::Reassignment;
+use super::{mark::Mark, reassignment::Reassignment};
 
 const STATE_FILE: &str = "state.json";
 const PARTIAL_STATE_FILE: &str = "state.json.part";
@@ -38,9 +38,12 @@ pub(super) struct Original {
     /// depends on no clock.
     pub(super) pause_left_s: u32,
     pub(super) sqs: Option<SqsSettings>,
+    /// The retention that the move has lifted. Release 0.7.0 lifts none, so its copies have it.
+    #[serde(default)]
+    pub(super) retention_s: Option<u32>,
 }
 
-/// A verified backup, whose jobs in `queues` may have been deleted from the cluster.
+/// A verified copy, whose jobs in `queues` may have been deleted from the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct CopyRecord {
     pub(super) file: String,
@@ -61,6 +64,12 @@ pub(super) struct State {
     pub(super) copies: Vec<CopyRecord>,
     /// The copied jobs that were gone before the move deleted them. A client may have run them.
     pub(super) vanished_jobs: u64,
+    /// It is recorded here before it is added to the cluster. Release 0.7.0 adds none.
+    #[serde(default)]
+    pub(super) mark: Option<Mark>,
+    /// Whether the cluster has had the mark, and no other move's beside it.
+    #[serde(default)]
+    pub(super) is_marked: bool,
 }
 
 impl State {
@@ -72,6 +81,8 @@ impl State {
             originals: BTreeMap::new(),
             copies: Vec::new(),
             vanished_jobs: 0,
+            mark: None,
+            is_marked: false,
         }
     }
 
@@ -150,7 +161,7 @@ impl Directory {
         &self.path
     }
 
-    /// Returns the name of the `number`th copy, which is a backup of `group`.
+    /// Returns the name of the `number`th copy, which is taken from `group`.
     pub(super) fn copy_name(number: usize, group: GroupId) -> String {
         format!("{COPY_PREFIX}{number}-of-shard-{group}.trellis")
     }

@@ -14,12 +14,12 @@ use trellis_cli::{
     exit::{Exit, Failure},
     output::{align_columns, notice, print},
 };
-use trellis_types::{JobId, TubeName};
+use trellis_types::{JobId, Seconds, TubeName};
 
 use super::{
     copies::{JobCopy, SavedQueue, saved_queues},
+    originals,
     remote::{Remote, change_each},
-    source::restore_original,
     state::{Directory, Stage, State},
 };
 use crate::{
@@ -51,12 +51,21 @@ pub(super) fn fill(
     let mut copier = Copier::for_command("move", ProgressFile::open(Some(&path), "move", true)?)?;
     let was_finished = directory.state.stage == Stage::Finished;
     if !was_finished {
+        // A webhook that the new shard refuses must keep no job waiting in the directory.
+        let consumers_started = start_consumers(remote, &queues, &directory.state);
         import_jobs(remote, &mut copier, &queues, &mut copies)?;
-        start_consumers(remote, &queues, &directory.state)?;
+        consumers_started?;
+        change_each(queues.keys(), |name| {
+            let retention = queues[name].policy.retention;
+            originals::restore_retention(remote, name, retention.map(|period| period.0))
+        })?;
         check_arrival(remote, &copier.progress_file, &queues, &copies)?;
         directory.advance(Stage::Finished)?;
     }
     drop(copier.progress);
+    if let Some(mark) = &directory.state.mark {
+        mark.remove(remote)?;
+    }
     print_counts(&copier.progress_file, &queues, &copies);
     let repeated =
         copier.progress_file.into_duplicates().len() as u64 + directory.state.vanished_jobs;
@@ -70,13 +79,14 @@ pub(super) fn fill(
         "the move has finished"
     };
     print(&format!(
-        "{outcome}, and {repeats}\n{} is no longer needed; it holds the jobs and secrets of the whole old shard\n",
+        "{outcome}, and {repeats}\nback up all shards, and then delete {}, which holds jobs and secrets\n",
         directory.path().display()
     ));
     Ok(())
 }
 
-/// Returns the queues of the copies, as they were before the move.
+/// Returns the queues of the copies, as they were before the move. Only their `settings` have no
+/// retention, which they get back after the import.
 fn recreated_queues(copies: &[JobCopy], state: &State) -> Result<Queues, Failure> {
     let mut queues = saved_queues(copies)?;
     for (name, queue) in &mut queues {
@@ -86,6 +96,8 @@ fn recreated_queues(copies: &[JobCopy], state: &State) -> Result<Queues, Failure
         queue.policy.closed = original.closed;
         queue.settings.closed = Some(original.closed);
         queue.settings.sqs = original.sqs;
+        queue.policy.retention = original.retention_s.map(Seconds).or(queue.policy.retention);
+        queue.settings.retention_s = Some(None);
     }
     Ok(queues)
 }
@@ -115,7 +127,7 @@ fn create_queues(remote: &Remote, queues: &Queues, state: &State) -> Result<(), 
     // A run that saw an outdated routing table may have stopped a queue of the new shard.
     for (name, original) in &state.originals {
         if !queues.contains_key(name) {
-            restore_original(remote, name, original)?;
+            originals::restore(remote, name, original)?;
         }
     }
     Ok(())
@@ -205,8 +217,6 @@ fn set_limits(remote: &Remote, name: &TubeName, queue: &SavedQueue) -> Result<()
     remote.patch(name, change)
 }
 
-/// This comes after the import, so that a webhook that the new shard refuses keeps no job waiting
-/// in the directory.
 fn start_consumers(remote: &Remote, queues: &Queues, state: &State) -> Result<(), Failure> {
     change_each(queues.keys(), |name| {
         let queue = &queues[name];

@@ -6,9 +6,10 @@ use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::{
-    client::{BeanstalkClient, ServerError, State},
-    endpoint::Endpoint,
+    client::{BeanstalkClient, State},
+    endpoint::{Address, Endpoint},
     job::Job,
+    server_error::ServerError,
 };
 
 const BURY_DELAY: Seconds = Seconds(trellis_types::limits::IMPORT_BURY_DELAY_SECONDS);
@@ -35,8 +36,12 @@ pub(crate) enum PutOutcome {
 }
 
 impl Target {
-    pub(crate) fn connect(endpoint: Endpoint<'_>) -> Result<Self, ServerError> {
-        let mut client = BeanstalkClient::connect(endpoint)?;
+    pub(crate) fn connect(endpoint: &Endpoint<'_>) -> Result<Self, ServerError> {
+        endpoint.connect_with(Self::connect_to)
+    }
+
+    fn connect_to(address: Address<'_>) -> Result<Self, ServerError> {
+        let mut client = BeanstalkClient::connect(address)?;
         let body_bytes_max = client.stat("max-job-size")?;
         let supports_bury = matches!(
             client.call(Request::ReserveJob(JobId(0)))?,

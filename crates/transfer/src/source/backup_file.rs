@@ -15,7 +15,7 @@ use trellis_types::{GroupId, Timestamp, TubeName};
 use trellis_wire::binlog::{LoggedJob, State};
 
 use super::{
-    bodies::{BackupBodies, BodyPosition, BodyReader},
+    bodies::{BackupBodies, BodyPosition, BodyReader, UnpackedBodies},
     file::{FileSource, check_tubes},
     managed::ManagedMetadata,
 };
@@ -29,7 +29,7 @@ use crate::{
 /// other shards may have some of the requested jobs.
 pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<FileSource, Failure> {
     let is_selected = |tube: &TubeName| tubes.is_empty() || tubes.contains(tube);
-    let (source, origin) = read_selected(path, is_selected, salvage)?;
+    let (source, origin) = read_selected(path, is_selected, salvage, None)?;
     let name = path.display().to_string();
     if let Some(group) = origin.group
         && let Some(warning) = transfer_warning(&name, group, origin.routing.as_deref(), tubes)
@@ -44,9 +44,13 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
     Ok(source)
 }
 
-/// Like [`read`], for a caller that checks the result itself. An empty set selects no job.
+/// Like [`read`], for a caller that checks the result itself. An empty set selects no job. This
+/// reads the backup only once, but needs disk space for the selected bodies.
 pub(crate) fn read_tubes(path: &Path, tubes: &BTreeSet<TubeName>) -> Result<FileSource, Failure> {
-    let (source, _) = read_selected(path, |tube| tubes.contains(tube), false)?;
+    let mut bodies = UnpackedBodies::beside(path)?;
+    let is_selected = |tube: &TubeName| tubes.contains(tube);
+    let (mut source, _) = read_selected(path, is_selected, false, Some(&mut bodies))?;
+    source.bodies = BodyReader::Unpacked(bodies);
     Ok(source)
 }
 
@@ -60,6 +64,7 @@ fn read_selected(
     path: &Path,
     is_selected: impl Fn(&TubeName) -> bool,
     salvage: bool,
+    mut unpacked: Option<&mut UnpackedBodies>,
 ) -> Result<(FileSource, Origin), Failure> {
     let name = path.display().to_string();
     let to_failure = |error: BackupError| backup_failure(&name, &error);
@@ -135,6 +140,9 @@ fn read_selected(
             };
             if is_selected(&tube) {
                 managed.add_job(&job);
+                if let Some(bodies) = &mut unpacked {
+                    bodies.add(job.id, &record.body)?;
+                }
                 let order = match job.state {
                     JobState::Buried { sequence } => sequence,
                     _ => 0,

@@ -2,16 +2,17 @@
 
 use std::{
     collections::BTreeMap,
-    fs::File,
+    fs::{self, File},
     io::{self, BufReader},
-    os::unix::fs::FileExt as _,
-    path::PathBuf,
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
 use trellis_cli::exit::{Exit, Failure};
 use trellis_rpc::pb;
 use trellis_store::{BackupError, BackupReader};
+use trellis_types::JobId;
 use trellis_wire::binlog::LoggedJob;
 
 use crate::backup::backup_failure;
@@ -29,6 +30,7 @@ pub(crate) struct BodyPosition {
 pub(crate) enum BodyReader {
     Binlog(BinlogBodies),
     Backup(Box<BackupBodies>),
+    Unpacked(UnpackedBodies),
 }
 
 impl BodyReader {
@@ -37,6 +39,7 @@ impl BodyReader {
         match self {
             Self::Binlog(bodies) => bodies.read(job),
             Self::Backup(bodies) => Ok(bodies.read(job)?.0),
+            Self::Unpacked(bodies) => Ok(bodies.read(job)?.0),
         }
     }
 
@@ -45,6 +48,7 @@ impl BodyReader {
         match self {
             Self::Binlog(_) => Ok(Bytes::new()),
             Self::Backup(bodies) => Ok(bodies.read(job)?.1),
+            Self::Unpacked(bodies) => Ok(bodies.read(job)?.1),
         }
     }
 }
@@ -81,9 +85,7 @@ impl BackupBodies {
         let changed =
             || BackupError::Read(io::Error::other("the file changed while it was being read"));
         let record = record.ok_or_else(|| backup_failure(&self.name, &changed()))?;
-        let mut body = record.body.clone();
-        let trailer = body.split_off(body.len().min(job.header.body_bytes as usize));
-        Ok((body, trailer))
+        Ok(split_trailer(record.body.clone(), job))
     }
 
     fn read_block(&mut self, number: u64) -> Result<Vec<pb::BackupRecord>, BackupError> {
@@ -92,6 +94,65 @@ impl BackupBodies {
         self.reader.next_block()?;
         self.reader.records()
     }
+}
+
+fn split_trailer(mut stored: Bytes, job: &LoggedJob<BodyPosition>) -> (Bytes, Bytes) {
+    let trailer = stored.split_off(stored.len().min(job.header.body_bytes as usize));
+    (stored, trailer)
+}
+
+/// Keeps bodies of a backup in a file without a name, from which they can be read in any order. A
+/// block of the backup has jobs of many queues, and would be decompressed again for each queue.
+pub(crate) struct UnpackedBodies {
+    directory: PathBuf,
+    file: File,
+    length: u64,
+    /// The offset and length of each body, with its metadata.
+    extents: BTreeMap<JobId, (u64, usize)>,
+}
+
+impl UnpackedBodies {
+    /// Creates the file beside `backup`, because the temporary directory may be in memory.
+    pub(crate) fn beside(backup: &Path) -> Result<Self, Failure> {
+        let path = backup.with_extension("bodies");
+        let directory = path.parent().unwrap_or(&path).to_owned();
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(true);
+        let opened = options.mode(0o600).open(&path);
+        let file = opened
+            .and_then(|file| fs::remove_file(&path).map(|()| file))
+            .map_err(|error| unpack_failure(&directory, &error))?;
+        Ok(Self {
+            directory,
+            file,
+            length: 0,
+            extents: BTreeMap::new(),
+        })
+    }
+
+    pub(crate) fn add(&mut self, job: JobId, stored: &[u8]) -> Result<(), Failure> {
+        self.file
+            .write_all_at(stored, self.length)
+            .map_err(|error| unpack_failure(&self.directory, &error))?;
+        self.extents.insert(job, (self.length, stored.len()));
+        self.length += stored.len() as u64;
+        Ok(())
+    }
+
+    /// Returns a job's body and the metadata that is stored after it.
+    fn read(&self, job: &LoggedJob<BodyPosition>) -> Result<(Bytes, Bytes), Failure> {
+        let (offset, length) = self.extents[&job.header.job];
+        let mut stored = vec![0; length];
+        self.file
+            .read_exact_at(&mut stored, offset)
+            .map_err(|error| unpack_failure(&self.directory, &error))?;
+        Ok(split_trailer(stored.into(), job))
+    }
+}
+
+fn unpack_failure(directory: &Path, error: &io::Error) -> Failure {
+    let reason = format!("cannot unpack jobs in {}: {error}", directory.display());
+    Failure::new(Exit::Disk, reason)
 }
 
 /// Reads job bodies from a binlog directory.

@@ -10,13 +10,13 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use trellis_api::import::{DeadLetterOrigin, ImportedMessage};
 use trellis_cli::{output::message_count, utc};
 use trellis_queue::{
-    JobRow, JobState, Row, TubeId, TubeRow,
+    ImportSize, JobRow, JobState, Row, TubeId, TubeRow,
     managed::{
         Attributes, AttributesRow, DeadLetterInfo, MessageGroupId, MessageGroupRow, Policy,
         QueueConfig, QueueRow,
     },
 };
-use trellis_types::{JobId, Timestamp, TubeName};
+use trellis_types::{JobId, Seconds, Timestamp, TubeName};
 use trellis_wire::binlog::LoggedJob;
 
 use super::bodies::BodyPosition;
@@ -214,6 +214,45 @@ impl ManagedMetadata {
                 .trailer_bytes
                 .get(&job.header.job)
                 .map_or(0, |bytes| *bytes as usize)
+    }
+
+    /// Returns the accounted memory that each of `queues` takes once it has imported its `jobs`.
+    pub(crate) fn imported_memory<'a>(
+        &self,
+        queues: &'a BTreeSet<TubeName>,
+        jobs: &'a [LoggedJob<BodyPosition>],
+    ) -> BTreeMap<&'a TubeName, u64> {
+        let queue_bytes = |name| self.queue(name).map_or(0, ImportSize::queue_bytes);
+        let mut memory: BTreeMap<_, _> = queues
+            .iter()
+            .map(|name| (name, queue_bytes(name)))
+            .collect();
+        let mut message_groups = BTreeSet::new();
+        for job in jobs {
+            let id = job.header.job;
+            let size = match self.queue(&job.tube) {
+                Some(QueueConfig {
+                    policy,
+                    annotations,
+                    ..
+                }) => ImportSize::new(
+                    policy.max_retries,
+                    policy.retry_delay,
+                    !annotations.is_empty(),
+                ),
+                None => ImportSize::new(None, Seconds(0), false),
+            };
+            let attributes = self.attributes.get(&id);
+            let mut bytes = size.message_bytes(attributes, self.trailer_bytes.contains_key(&id));
+            if let Some(message_group) = attributes.and_then(|attributes| attributes.message_group)
+                && message_groups.insert(message_group)
+                && let Some(key) = self.keys.get(&message_group)
+            {
+                bytes += ImportSize::key_bytes(key);
+            }
+            *memory.entry(&job.tube).or_default() += bytes;
+        }
+        memory
     }
 
     /// Returns the queue from which a message was dead-lettered.

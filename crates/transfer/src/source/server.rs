@@ -13,9 +13,10 @@ use trellis_wire::beanstalk::{
 };
 
 use crate::{
-    client::{BeanstalkClient, JobStats, ServerError, State},
-    endpoint::Endpoint,
+    client::{BeanstalkClient, JobStats, State},
+    endpoint::{Address, Endpoint},
     job::{Job, check_size},
+    server_error::ServerError,
 };
 
 /// The number of extra connections for stats and peeks. A node executes the reads of one connection
@@ -90,11 +91,15 @@ impl Drop for Source {
 }
 
 impl Source {
-    pub(crate) fn connect(endpoint: Endpoint<'_>) -> Result<Self, ServerError> {
-        let mut client = BeanstalkClient::connect(endpoint)?;
+    pub(crate) fn connect(endpoint: &Endpoint<'_>) -> Result<Self, ServerError> {
+        endpoint.connect_with(Self::connect_to)
+    }
+
+    fn connect_to(address: Address<'_>) -> Result<Self, ServerError> {
+        let mut client = BeanstalkClient::connect(address)?;
         let body_bytes_max = client.stat("max-job-size")?.max(1);
         let bodies = IMPORT_BYTES_IN_FLIGHT_MAX as u64 / body_bytes_max;
-        let readers = (0..READ_CONNECTIONS).map(|_| BeanstalkClient::connect(endpoint));
+        let readers = (0..READ_CONNECTIONS).map(|_| BeanstalkClient::connect(address));
         Ok(Self {
             client,
             readers: readers.collect::<Result<_, _>>()?,

@@ -1,7 +1,8 @@
 //! Streams backups of a running node to the admin port and to other shards.
 //!
 //! A backup captures the state between two log entries. A low-priority thread then writes it to a
-//! bounded channel while the node keeps serving. A node runs one backup at a time.
+//! bounded channel while the node keeps serving. A node runs one backup at a time, and beside it
+//! one copy of some tubes for a move.
 
 use std::{
     fs,
@@ -21,7 +22,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tracing::{info, warn};
 use trellis_http::{BackupChunks, Backups};
 use trellis_node::{Node, cluster::AdminError};
-use trellis_rpc::ClusterId;
+use trellis_rpc::{ClusterId, pb::BackupRequest};
 use trellis_store::{BackupMetadata, RocksStateStore};
 use trellis_types::NodeId;
 
@@ -43,6 +44,9 @@ pub(crate) struct BackupSource {
     node: Arc<OnceLock<(Node, Arc<RocksStateStore>)>>,
     /// Has one permit, so that only one backup runs at a time.
     permits: Arc<Semaphore>,
+    /// The same for copies of some tubes. Their producers are stopped, and so must not wait for a
+    /// backup.
+    copy_permits: Arc<Semaphore>,
     /// The Unix time in seconds at which a client last saved a backup, or 0 if none has.
     last_saved: Arc<AtomicU64>,
     time_file: PathBuf,
@@ -59,6 +63,7 @@ impl BackupSource {
         Self {
             node: Arc::default(),
             permits: Arc::new(Semaphore::new(1)),
+            copy_permits: Arc::new(Semaphore::new(1)),
             last_saved: Arc::new(AtomicU64::new(last_saved.unwrap_or_default())),
             time_file,
         }
@@ -76,13 +81,18 @@ impl BackupSource {
         self.last_saved.load(Ordering::Relaxed)
     }
 
-    /// Starts a backup and returns its chunks. Unless `stale` is set, the node first applies all
-    /// acknowledged writes.
-    async fn start_backup(&self, stale: bool) -> Result<BackupChunks, AdminError> {
+    /// Starts a backup and returns its chunks. Unless a stale one is allowed, the node first
+    /// applies all acknowledged writes.
+    async fn start_backup(&self, request: BackupRequest) -> Result<BackupChunks, AdminError> {
         let Some((node, state)) = self.node.get().cloned() else {
             return Err(AdminError::retryable("this node is starting"));
         };
-        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        let only_tubes = Some(request.tubes).filter(|pattern| !pattern.is_empty());
+        let permits = match only_tubes {
+            Some(_) => &self.copy_permits,
+            None => &self.permits,
+        };
+        let permit = Arc::clone(permits).try_acquire_owned();
         let permit =
             permit.map_err(|_| AdminError::retryable("this node is already writing a backup"))?;
         let status = node.cluster().status();
@@ -91,7 +101,7 @@ impl BackupSource {
                 "this node is quarantined ({reason}): use another node"
             )));
         }
-        if !stale {
+        if !request.stale {
             node.data_plane().catch_up().await.map_err(|_| {
                 let reason = "no majority is reachable, so this node may not have the latest jobs; pass `--stale` to save \
                      its state anyway";
@@ -106,6 +116,7 @@ impl BackupSource {
             version: status.version,
             cluster_time: node.data_plane().cluster_time(),
             wall_ms: node.data_plane().wall_ms(),
+            only_tubes,
         };
         let store = Arc::clone(&state);
         let begin = move |machine: &_| store.begin_backup(machine);
@@ -149,10 +160,10 @@ fn parse_node_id(hex: &str) -> NodeId {
 impl Backups for BackupSource {
     fn start(
         &self,
-        stale: bool,
+        request: BackupRequest,
     ) -> Pin<Box<dyn Future<Output = Result<BackupChunks, AdminError>> + Send>> {
         let source = self.clone();
-        Box::pin(async move { source.start_backup(stale).await })
+        Box::pin(async move { source.start_backup(request).await })
     }
 
     fn record_stored(&self) {

@@ -1,9 +1,9 @@
-//! Moves a large tenant under producers and converting workers, and kills the command or a node at
+//! Moves a large tenant under producers and workers of each kind, and kills the command or a node at
 //! a random point. The test's own records say which jobs must exist.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    env, io,
+    env, fs, io,
     io::{BufRead as _, BufReader},
     ops::RangeInclusive,
     sync::{
@@ -15,6 +15,7 @@ use std::{
 };
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use trellis_testkit::{
     Client,
@@ -26,8 +27,11 @@ use trellis_testkit::{
 use trellis_types::{Priority, Seconds};
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::{shard_of, tube, when_linked};
-use crate::cli::{Outcome, Shell};
+use super::{
+    consumers::{WebSocketWorker, post},
+    shard_of, tube, when_linked,
+};
+use crate::cli::{ChildGuard, Outcome, Shell};
 
 const QUEUES: u64 = 50;
 const JOBS_PER_QUEUE: u64 = 200;
@@ -36,6 +40,12 @@ const NODES_PER_SHARD: u16 = 3;
 /// Its jobs are the dead letters of `a.0`.
 const DEAD_LETTER_QUEUE: &str = "a.49";
 const PAUSED_QUEUE: &str = "a.1";
+
+/// Each of these queues has one worker, which uses the HTTP API.
+const HTTP_QUEUE: &str = "a.http";
+const WEBSOCKET_QUEUE: &str = "a.websocket";
+const COMMAND_QUEUE: &str = "a.command";
+const API_QUEUES: [&str; 3] = [HTTP_QUEUE, WEBSOCKET_QUEUE, COMMAND_QUEUE];
 
 /// The steps that the command announces.
 const STEPS: [&str; 6] = [
@@ -93,6 +103,11 @@ impl Ledger {
         }
     }
 
+    fn record_run(&self, message: &Value) {
+        let number = message["body"].as_u64().expect("a number");
+        self.runs.lock().expect("a lock").push(number);
+    }
+
     fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::SeqCst)
     }
@@ -113,6 +128,10 @@ fn fill(shell: &Shell, ledger: &Ledger) {
     let dead_letters = json!({ "dead_letter_queue": DEAD_LETTER_QUEUE, "max_retries": 0 });
     api.expect_ok("PUT", &format!("/queues/{DEAD_LETTER_QUEUE}"), json!({}));
     api.expect_ok("PUT", "/queues/a.0", dead_letters);
+    for name in API_QUEUES {
+        let settings = json!({ "max_retries": null, "retry_delay_s": 0 });
+        api.expect_ok("PUT", &format!("/queues/{name}"), settings);
+    }
     for index in 0..QUEUES {
         let name = format!("a.{index}");
         let is_dead_letter = name == DEAD_LETTER_QUEUE;
@@ -175,20 +194,103 @@ fn fill(shell: &Shell, ledger: &Ledger) {
 
 /// Puts one job, like a web request. Some go to tubes that did not exist before the move.
 fn produce(cluster: &Cluster, ledger: &Ledger, random: &mut StdRng) -> io::Result<()> {
-    let name = format!("a.{}", random.random_range(0..QUEUES + 2));
-    let mut client = Client::connect(cluster.address(random.random_range(0..2 * NODES_PER_SHARD)))?;
-    client.expect_reply(&Request::Use(tube(&name)), &Reply::Using(tube(&name)))?;
+    let name = if random.random_ratio(1, 4) {
+        API_QUEUES[random.random_range(0..API_QUEUES.len())].to_owned()
+    } else {
+        format!("a.{}", random.random_range(0..QUEUES + 2))
+    };
+    put(cluster, random_node(random), ledger, &name).map(drop)
+}
+
+/// Returns the number of the new job.
+fn put(cluster: &Cluster, node: u16, ledger: &Ledger, name: &str) -> io::Result<u64> {
+    let mut client = Client::connect(cluster.address(node))?;
+    client.expect_reply(&Request::Use(tube(name)), &Reply::Using(tube(name)))?;
     let (number, put) = ledger.put_request(0);
-    if let Reply::Inserted(_) = client.request(&put)? {
-        ledger.acknowledge(number, &name, "ready");
+    match client.request(&put)? {
+        Reply::Inserted(_) => ledger.acknowledge(number, name, "ready"),
+        refusal => return Err(io::Error::other(format!("{refusal:?}"))),
+    }
+    Ok(number)
+}
+
+fn random_node(random: &mut StdRng) -> u16 {
+    random.random_range(0..2 * NODES_PER_SHARD)
+}
+
+fn work_over_http(cluster: &Cluster, ledger: &Ledger, random: &mut StdRng) -> io::Result<()> {
+    let mut call = |action, body| {
+        post(
+            cluster.api_address(random_node(random)),
+            HTTP_QUEUE,
+            action,
+            &body,
+        )
+    };
+    let pulled = call("pull", json!({ "max": 1, "timeout_s": 20, "wait_s": 1 }))?;
+    if let Some(message) = pulled["messages"].get(0) {
+        ledger.record_run(message);
+        wait_until("an acknowledgement", || {
+            call("settle", json!({ "ack": [message["lease_id"]] }))
+        });
     }
     Ok(())
+}
+
+fn work_over_websocket(cluster: &Cluster, ledger: &Ledger, random: &mut StdRng) -> io::Result<()> {
+    let api = cluster.api_address(random_node(random));
+    let mut worker = WebSocketWorker::connect(api, &[WEBSOCKET_QUEUE])?;
+    let mut is_settling = false;
+    while is_settling || !ledger.is_stopping() {
+        let Some(frame) = worker.poll()? else {
+            continue;
+        };
+        is_settling = false;
+        if let Some(message) = frame["messages"].get(0) {
+            ledger.record_run(message);
+            worker.send(&json!({ "batch": frame["batch"] }))?;
+            is_settling = true;
+        } else if frame["problem"].is_object() && frame["problem"]["code"] != "queue_not_found" {
+            // A node has failed.
+            break;
+        }
+    }
+    worker.close();
+    Ok(())
+}
+
+/// Starts `trellis worker`, which appends its jobs to the file `ran`.
+fn start_command_worker(shell: &Shell) -> ChildGuard {
+    let nodes = (0..2 * NODES_PER_SHARD).map(|node| shell.cluster.api_address(node).to_string());
+    let api = nodes.collect::<Vec<_>>().join(",");
+    shell.spawn(&format!(
+        "worker --queue {COMMAND_QUEUE} --api {api} --exec 'echo $(cat) >>ran'"
+    ))
+}
+
+fn runs_of_command_worker(shell: &Shell) -> Vec<u64> {
+    let ran = fs::read_to_string(shell.path("ran")).unwrap_or_default();
+    ran.lines()
+        .map(|line| line.parse().expect("a number"))
+        .collect()
+}
+
+/// Waits until each worker of the API has run a new job.
+fn check_api_workers(shell: &Shell, ledger: &Ledger) {
+    for name in API_QUEUES {
+        let number = wait_until("a put", || put(&shell.cluster, 0, ledger, name));
+        wait_until(&format!("the worker of {name}"), || {
+            let has_run = ledger.runs.lock().expect("a lock").contains(&number)
+                || runs_of_command_worker(shell).contains(&number);
+            has_run.then_some(()).ok_or_else(|| shell.get(name))
+        });
+    }
 }
 
 /// Converts a tube as the PHP package does, and runs some of its jobs.
 fn work(cluster: &Cluster, ledger: &Ledger, random: &mut StdRng) -> io::Result<()> {
     let name = format!("a.{}", random.random_range(0..QUEUES - 1));
-    let node = random.random_range(0..2 * NODES_PER_SHARD);
+    let node = random_node(random);
     let path = format!("/v1/queues/{name}/convert");
     http_request(
         cluster.api_address(node),
@@ -242,6 +344,19 @@ fn interrupt(
     Outcome::wait_for(command)
 }
 
+/// Repeats a killed command, first with another directory. That may succeed only if the kill came
+/// after the end of the move.
+fn resume(shell: &Shell, line: &str) -> Outcome {
+    let elsewhere = shell.run(&line.replace("--dir move", "--dir other"), "");
+    let resumed = shell.ok(line);
+    if elsewhere.code == Some(0) {
+        resumed.expect_exit(0, "had already finished")
+    } else {
+        elsewhere.expect_exit(1, "another move");
+        resumed
+    }
+}
+
 fn check_seed(seed: u64) {
     println!(
         "replay: TRELLIS_SEED={seed} sh tests/scripts/cargo.sh xtask test relocation::faults::seed_1_"
@@ -274,17 +389,26 @@ fn check_seed(seed: u64) {
     fill(&shell, &ledger);
 
     let line = format!("tubes relocate a.* --group {new_shard} --dir move --yes");
+    let mut command_worker = start_command_worker(&shell);
     let report = thread::scope(|scope| {
         let _stop = StopClients(&ledger);
-        for client in [produce, produce, work, work] {
+        for client in [
+            produce,
+            produce,
+            work,
+            work,
+            work_over_http,
+            work_over_websocket,
+        ] {
             let mut random = StdRng::seed_from_u64(random.random());
             let cluster = &shell.cluster;
             let ledger = &ledger;
             scope.spawn(move || ledger.run_client(|| client(cluster, ledger, &mut random)));
         }
+        check_api_workers(&shell, &ledger);
         let outcome = interrupt(&shell, &line, victim, old_shard, &mut random);
         let outcome = match victim {
-            Victim::Command => shell.ok(&line),
+            Victim::Command => resume(&shell, &line),
             // The command waits for a node that restarts.
             _ => outcome.expect_exit(0, "has finished"),
         };
@@ -293,8 +417,13 @@ fn check_seed(seed: u64) {
         wait_until("workers in the new shard", || {
             (runs() > runs_before).then_some(()).ok_or(runs_before)
         });
+        check_api_workers(&shell, &ledger);
         outcome.out
     });
+    kill_process(Pid::from_child(&command_worker.0), Signal::TERM).expect("a worker");
+    assert!(command_worker.0.wait().expect("an exit").success());
+    let runs = runs_of_command_worker(&shell);
+    ledger.runs.lock().expect("a lock").extend(runs);
     check_jobs(&shell, ledger, victim, new_shard, &report);
 }
 
@@ -370,8 +499,8 @@ fn check_jobs(shell: &Shell, ledger: Ledger, victim: Victim, new_shard: u16, rep
     match victim {
         Victim::Nobody => assert_eq!((repeated, reported), (0, 0)),
         Victim::Command => assert!(repeated <= reported),
-        // Each of the two workers can lose the job that it holds together with its node.
-        Victim::NodeOfOldShard | Victim::NodeOfNewShard => assert!(repeated <= reported + 2),
+        // Each of the three workers with a connection can lose its job together with its node.
+        Victim::NodeOfOldShard | Victim::NodeOfNewShard => assert!(repeated <= reported + 3),
     }
     assert_eq!(shell.get("a.4")["settings"]["max_retries"], 104);
     assert_eq!(

@@ -1,6 +1,8 @@
 //! `trellis tubes relocate`: what a move keeps, what it refuses, and how an interrupted one ends.
 
+mod consumers;
 mod faults;
+mod guards;
 
 use std::{
     fs,
@@ -175,6 +177,7 @@ fn check_move(shell: &Shell) {
         "history",
         "nightly",
         "overtake",
+        "Producers are refused for about",
         "would move 7 jobs",
     ] {
         assert!(plan.contains(part), "{part}: {plan}");
@@ -414,7 +417,7 @@ fn late_arrivals_are_copied_and_do_not_replace_the_settings() {
     let copy = shell.path("move/copy-1-of-shard-0.trellis");
     let intact = fs::read(&copy).expect("the copy");
     fs::write(&copy, &intact[..intact.len() - 1]).expect("a file");
-    shell.run(MOVE, "").expect_exit(65, "Keep move");
+    shell.run(MOVE, "").expect_exit(65, "the only copy");
     assert_eq!(bodies(&shell, "a.mail"), [2, 3]);
     fs::write(&copy, intact).expect("a file");
 

@@ -8,6 +8,7 @@ mod dry_run;
 mod inventory;
 mod live;
 mod managed;
+mod obstacles;
 mod rights;
 mod round_trip;
 

@@ -38,11 +38,12 @@ impl Groups {
     pub async fn backup_of(
         &self,
         group: GroupId,
-        stale: bool,
+        request: pb::BackupRequest,
     ) -> Result<BoxStream<'static, Bytes>, AdminError> {
-        let request = pb::BackupRequest { stale };
-        let start =
-            |mut client: LinkClient<PeerChannel>| async move { client.backup(request).await };
+        let start = |mut client: LinkClient<PeerChannel>| {
+            let request = request.clone();
+            async move { client.backup(request).await }
+        };
         let chunks = self.on_any_node(group, start).await?.into_inner();
         let chunks = chunks.scan((), |(), chunk| ready(chunk.ok().map(|chunk| chunk.data)));
         Ok(chunks.boxed())
@@ -108,7 +109,7 @@ pub(super) async fn serve_backup(
     groups: &Groups,
     request: pb::BackupRequest,
 ) -> Result<BoxStream<'static, Result<pb::BackupChunk, Status>>, Status> {
-    let blocks = source(groups)?.start(request.stale).await;
+    let blocks = source(groups)?.start(request).await;
     let blocks = blocks.map_err(|error| Status::unavailable(error.reason))?;
     let chunks = ReceiverStream::new(blocks).flat_map(|block| {
         let block = Bytes::from(block);

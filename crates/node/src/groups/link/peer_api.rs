@@ -6,7 +6,8 @@ use futures::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
 use trellis_cluster::AdminError;
 use trellis_rpc::pb::{
-    ForwardedCaller, ForwardedChunk, ForwardedRequest, WorkerDownstream, WorkerUpstream,
+    BackupRequest, ForwardedCaller, ForwardedChunk, ForwardedRequest, WorkerDownstream,
+    WorkerUpstream,
 };
 
 /// Handles the HTTP API traffic that nodes of other groups forward to this node.
@@ -29,9 +30,10 @@ pub type BackupChunks = mpsc::Receiver<Vec<u8>>;
 
 /// The source of backups.
 pub trait Backups: Send + Sync + 'static {
-    /// Starts a backup that includes all acknowledged writes. With `stale`, this node's own state
-    /// is enough. Dropping the receiver cancels the backup.
-    fn start(&self, stale: bool) -> BoxFuture<'static, Result<BackupChunks, AdminError>>;
+    /// Starts a backup. Unless the request allows a stale one, it includes all acknowledged writes.
+    /// Dropping the receiver cancels the backup.
+    fn start(&self, request: BackupRequest)
+    -> BoxFuture<'static, Result<BackupChunks, AdminError>>;
 
     /// Records the time at which a client reported that it has stored a backup.
     fn record_stored(&self);

@@ -7,6 +7,7 @@ mod counts;
 mod dead_letters;
 mod dedup;
 mod documents;
+pub(super) mod import_size;
 mod jobs;
 mod message_groups;
 mod name_map;

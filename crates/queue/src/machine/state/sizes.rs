@@ -7,7 +7,7 @@
 //! The items are destructured without `..`, so that a new field does not compile until it is either
 //! charged or listed as covered by a fixed size.
 
-use trellis_types::limits::JOB_MEMORY_BYTES;
+use trellis_types::{Seconds, limits::JOB_MEMORY_BYTES};
 
 use super::queue::ManagedQueue;
 use crate::managed::{Attributes, DedupRecord, Document, Policy, QueueConfig, Resolution};
@@ -38,6 +38,19 @@ const LABEL_BYTES: u64 = 80;
 /// Returns the size of a message that has no key, labels, deduplication ID or trailer.
 pub(crate) fn message_bytes() -> u64 {
     JOB_MEMORY_BYTES.saturating_add(FAILURE_BYTES)
+}
+
+/// Whether the messages of a queue reserve [`FAILURE_BYTES`] only when they first need them.
+///
+/// Without a retry limit or a retry delay, an unrecorded failure affects no delivery. An SQS queue
+/// (one with annotations) always reserves the memory at once, because it needs it to accept the
+/// receipt handles of deliveries that have timed out.
+pub(crate) fn defers_failure_memory(
+    max_retries: Option<u32>,
+    retry_delay: Seconds,
+    has_annotations: bool,
+) -> bool {
+    max_retries.is_none() && retry_delay == Seconds(0) && !has_annotations
 }
 
 /// Returns the size of a message's labels and key index entries, which never change while it is in
@@ -178,6 +191,9 @@ pub(crate) fn record_weight(record: &DedupRecord) -> u64 {
         expires_at: _,
         waiter: _,
     } = record;
-    let messages = u64::try_from(messages.len()).unwrap_or(u64::MAX);
+    weight_of_record(u64::try_from(messages.len()).unwrap_or(u64::MAX))
+}
+
+pub(crate) const fn weight_of_record(messages: u64) -> u64 {
     1_u64.saturating_add(messages / 8)
 }

@@ -124,6 +124,10 @@ mod nightly {
                     "trellis backup verify /var/backups/trellis && trellis backup verify jobs.age",
                 );
                 machine.run_refused(save.script(), "exists");
+                let unreachable = save.script().replace("save -", "save --addr 127.0.0.1:9 -");
+                let encrypt = unreachable.lines().last().expect("a command");
+                machine.run_refused(encrypt, "127.0.0.1:9");
+                machine.run("trellis backup verify jobs.age");
 
                 println!("# a test cluster beside the original");
                 let drill = Procedure::read("test-a-restore");

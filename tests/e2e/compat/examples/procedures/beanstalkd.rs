@@ -97,6 +97,11 @@ fn the_way_back_follows_a_short_stop() {
         jobs.put_each_state(&old, "b");
         let empty = Procedure::read("empty-the-binlog");
         old.run_refused(empty.script(), "beanstalkd.imported");
+        for node in &nodes {
+            run(node, "refuse-new-jobs");
+            node.repeat("trellis status --json | jq -e .puts_refused_here");
+            node.run_refused("trellis tubes put a forgotten", "");
+        }
         run(first, "save-for-beanstalkd");
         nodes.iter().for_each(Machine::stop);
         old.fetch(first, "/srv/final", "final");

@@ -77,6 +77,7 @@ mod nightly {
             println!("# a move that has deleted the jobs can only be finished");
             second.run(&killed_at("reassigning"));
             second.run_refused(abort.script(), "cannot be aborted");
+            first.run_refused(relocate.script(), "another move");
             assert_contains(&second.run(relocate.script()), "the move has finished");
             assert_contains(&second.run(relocate.script()), "already finished");
             assert_contains(&first.run(relocate.script()), "already in effect");
@@ -99,13 +100,24 @@ mod nightly {
             first.run_refused(Procedure::read("relocate").script(), "was replaced");
             first.repeat("trellis queues list --json | jq -e '.silent_groups == null'");
             let steps = Procedure::read("relocate-by-hand")
-                .with("FILE", "move-tenant-a/copy-1-of-shard-0.trellis")
+                .with(
+                    "FILE",
+                    "/var/backups/move-tenant-a/copy-1-of-shard-0.trellis",
+                )
                 .with("HOST", &first.host())
                 .with("QUEUE", "tenant-a.mail --tube tenant-a.bills");
             // Repeating the import adds nothing.
             for step in ["queues set", "import", "queues set", "import", "resume"] {
                 first.run(&steps.command(step));
             }
+            let rules = first.run("trellis group list");
+            let mut words = rules.split_whitespace();
+            let mark = words.find(|word| word.starts_with("trellis-move."));
+            first.run(
+                &steps
+                    .with("RULE", mark.expect("the mark"))
+                    .command("unplace"),
+            );
             jobs.take_once(&first);
         });
     }

@@ -5,14 +5,17 @@
 //! attributes: those that were in a tube when it became a queue and, from feature level 6, those in
 //! a queue with no retry limit and no retry delay.
 
-use trellis_types::{JobId, Seconds};
+use trellis_types::JobId;
 
 use super::memory::MemoryPurpose;
 use crate::{
     Feature, Key, TubeId,
     machine::{
         Machine,
-        state::{reduce, sizes::FAILURE_BYTES},
+        state::{
+            reduce,
+            sizes::{self, FAILURE_BYTES},
+        },
     },
 };
 
@@ -24,13 +27,11 @@ impl Machine {
         let Some(managed) = self.managed(tube) else {
             return;
         };
-        // Without a retry limit or a retry delay, an unrecorded failure affects no delivery, so the
-        // memory for recording it can be reserved later. An SQS queue (one with annotations) always
-        // reserves it now, because it needs the memory to accept the receipt handles of deliveries
-        // that have timed out.
         let policy = &managed.config.policy;
-        let retries_as_tube = policy.max_retries.is_none() && policy.retry_delay == Seconds(0);
-        if may_defer && retries_as_tube && managed.config.annotations.is_empty() {
+        let has_annotations = !managed.config.annotations.is_empty();
+        if may_defer
+            && sizes::defers_failure_memory(policy.max_retries, policy.retry_delay, has_annotations)
+        {
             self.defer_failure_memory_up_to(job, tube);
         } else if !self.attributes.contains_key(&job)
             && let Some(managed) = self.managed_mut(tube)

@@ -1,0 +1,152 @@
+//! Checks that the jobs of a move fit into their new shard.
+
+use std::{collections::BTreeMap, ops::AddAssign};
+
+use trellis_api::{cluster::Group, queues::Queue};
+use trellis_cli::{
+    exit::{Exit, Failure},
+    queues::backlog,
+};
+use trellis_queue::ImportSize;
+use trellis_types::{GroupId, Seconds, TubeName};
+
+use super::{copies::JobCopy, reassignment::Owners};
+use crate::report::with_commas;
+
+/// How much of the new shard a move may fill.
+#[derive(Clone, Copy)]
+pub(super) enum Fill {
+    /// Up to the 80% at which `TrellisMemoryFilling` fires. The rest is for the other tenants.
+    WithHeadroom,
+    /// All of it, because a move that has begun to delete can only go on.
+    Completely,
+}
+
+/// What jobs need in their new shard, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Need {
+    memory: u64,
+    bodies: u64,
+}
+
+impl AddAssign for Need {
+    fn add_assign(&mut self, other: Self) {
+        self.memory += other.memory;
+        self.bodies += other.bodies;
+    }
+}
+
+impl Need {
+    /// Returns the least that a queue's jobs need. Only a copy shows their keys, labels and errors.
+    pub(super) fn at_least(queue: &Queue) -> Self {
+        let settings = queue.settings.as_ref();
+        let size = ImportSize::new(
+            settings.and_then(|settings| settings.max_retries),
+            Seconds(settings.map_or(0, |settings| settings.retry_delay_s)),
+            queue.consumer.is_some() || queue.sqs.is_some(),
+        );
+        Self {
+            memory: backlog(queue) * size.message_bytes(None, false),
+            bodies: queue.bytes,
+        }
+    }
+
+    /// Returns what the queues and jobs of the copies need in each of their new shards.
+    pub(super) fn of_copies<'a>(
+        copies: impl IntoIterator<Item = &'a JobCopy>,
+        owners: &Owners,
+    ) -> BTreeMap<GroupId, Self> {
+        let mut needs = BTreeMap::<_, Self>::new();
+        let mut add =
+            |queue: &TubeName, need| *needs.entry(owners.after(queue)).or_default() += need;
+        for copy in copies {
+            let managed = &copy.content.managed;
+            for (queue, memory) in managed.imported_memory(&copy.queues, &copy.content.jobs) {
+                add(queue, Self { memory, bodies: 0 });
+            }
+            for job in &copy.content.jobs {
+                let bodies = managed.stored_bytes(job) as u64;
+                add(&job.tube, Self { memory: 0, bodies });
+            }
+        }
+        needs
+    }
+
+    /// Fails unless `group` is known to have room.
+    pub(super) fn check(self, group: &Group, fill: Fill) -> Result<(), Failure> {
+        let shard = group.group;
+        if group.silent {
+            let reason = format!("shard {shard} does not respond");
+            return Err(Failure::new(Exit::Temporary, reason));
+        }
+        if group.job_bytes_free == Some(0) {
+            let reason =
+                format!("shard {shard} refuses puts; run `trellis health` on one of its nodes");
+            return Err(Failure::new(Exit::Failed, reason));
+        }
+        let (percent, rule) = match fill {
+            Fill::WithHeadroom => (80, ", because a move leaves a fifth free"),
+            Fill::Completely => (100, ""),
+        };
+        let share = |bytes: u64| (u128::from(bytes) * percent / 100) as u64;
+        let free_memory = group
+            .memory
+            .map(|memory| share(memory.allowed).saturating_sub(memory.used));
+        let disks = group
+            .members
+            .iter()
+            .filter_map(|member| member.disk.as_ref());
+        // Release 0.6.0 reports only its disks.
+        let free_disk = group.job_bytes_free.or(disks.map(|disk| disk.free).min());
+        for (unit, needed, available) in [
+            ("bytes of memory", self.memory, free_memory),
+            ("bytes of jobs", self.bodies, free_disk.map(share)),
+        ] {
+            if let Some(available) = available.filter(|available| *available < needed) {
+                let reason = format!(
+                    "shard {shard} would need room for {} {unit}, but has room for only {}{rule}. Let workers \
+                     reduce the backlog, or enlarge the shard",
+                    with_commas(needed),
+                    with_commas(available)
+                );
+                return Err(Failure::new(Exit::Failed, reason));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_move_leaves_a_fifth_of_the_new_shard_free_until_it_has_deleted_jobs() {
+        let need = Need {
+            memory: 700,
+            bodies: 400,
+        };
+        for (job_bytes_free, used, fill, expected) in [
+            (500, 100, Fill::WithHeadroom, None),
+            (500, 101, Fill::WithHeadroom, Some("700 bytes of memory")),
+            (499, 100, Fill::WithHeadroom, Some("400 bytes of jobs")),
+            (400, 300, Fill::Completely, None),
+            (400, 301, Fill::Completely, Some("700 bytes of memory")),
+            (0, 0, Fill::Completely, Some("refuses puts")),
+        ] {
+            let group = json!({
+                "group": 1, "queues": [], "silent": false, "members": [],
+                "job_bytes_free": job_bytes_free,
+                "memory": { "used": used, "allowed": 1_000 },
+            });
+            let group = serde_json::from_value(group).expect("a shard");
+            match (need.check(&group, fill), expected) {
+                (Ok(()), None) => {}
+                (Err(failure), Some(reason)) if failure.message.contains(reason) => {}
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+}
