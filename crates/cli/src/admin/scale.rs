@@ -36,6 +36,10 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 /// election or a restart.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The wait between two removals. A Laravel worker reconnects 4 s after its node has closed the
+/// connection, and would otherwise meet the next member's drain.
+const REMOVAL_GAP: Duration = Duration::from_secs(5);
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct NumberedNode {
     name: String,
@@ -89,6 +93,9 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
                 let path = format!("/v1/members/{name}?force={}", to == 1);
                 if is_accepted(cluster.delete(&path)?, &mut last_error)? {
                     print(&format!("removed {name}\n"));
+                    if nodes.len() > to + 1 {
+                        thread::sleep(REMOVAL_GAP);
+                    }
                 }
             }
             // The node may join by itself, wait for this request, or not be running yet.

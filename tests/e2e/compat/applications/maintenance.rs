@@ -161,7 +161,6 @@ fn run(
             start: Instant::now(),
             stops: operation.perform(deployment, shard, waits_between_nodes),
             stop_max: operation.stop_max(),
-            stops_in_a_row: operation.stops_in_a_row(),
         });
     }
     programs.wait_for_runs(1);

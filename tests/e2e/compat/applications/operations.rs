@@ -50,18 +50,12 @@ pub(super) enum Operation {
 }
 
 impl Operation {
-    /// Returns how many nodes stop without a wait in between. A worker that sleeps after a closed
-    /// connection can meet each of them.
-    pub(super) fn stops_in_a_row(self) -> u32 {
-        if self == Self::ScaleDown { 2 } else { 1 }
-    }
-
     /// Returns how long each of the operation's stops may take.
     pub(super) fn stop_max(self) -> Duration {
         match self {
             Self::LongDrain => PAUSE_WAIT_MAX + STOP_MAX / 2,
-            // One command removes both members.
-            Self::ScaleDown => 2 * STOP_MAX,
+            // One command removes both members, and waits 5 s in between.
+            Self::ScaleDown => 2 * STOP_MAX + Duration::from_secs(5),
             Self::Restart
             | Self::Drain
             | Self::Upkeep

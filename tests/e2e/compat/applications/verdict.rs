@@ -6,7 +6,6 @@ use std::{
 };
 
 use super::{
-    application::Protocol,
     observations::{Pause, faults, producer_pauses, worker_pauses},
     programs::Programs,
 };
@@ -23,7 +22,6 @@ pub(super) struct Column {
     pub(super) start: Instant,
     pub(super) stops: Vec<Duration>,
     pub(super) stop_max: Duration,
-    pub(super) stops_in_a_row: u32,
 }
 
 #[derive(Default)]
@@ -62,19 +60,11 @@ impl Verdict {
                     .push(format!("{title}: {name}: {fault} ({count} times)"));
             }
             let pauses = worker_pauses(application, &lines);
-            let bound = |column: &Column| match application.protocol {
-                Protocol::Beanstalk => PAUSE_MAX + application.sleep * column.stops_in_a_row,
-                _ => PAUSE_MAX + application.sleep,
-            };
+            let bound = PAUSE_MAX + application.sleep;
             verdict.add_row(&format!("{name} worker"), &pauses, bound, columns);
             if !application.producers.is_empty() {
                 let pauses = producer_pauses(application, &lines);
-                verdict.add_row(
-                    &format!("{name} producers"),
-                    &pauses,
-                    |_| PAUSE_MAX,
-                    columns,
-                );
+                verdict.add_row(&format!("{name} producers"), &pauses, PAUSE_MAX, columns);
             }
             let puts = lines.iter().filter(|line| line.event().0 == "put");
             sends += puts.filter(|line| line.at >= start).count();
@@ -105,13 +95,7 @@ impl Verdict {
         verdict
     }
 
-    fn add_row(
-        &mut self,
-        client: &str,
-        pauses: &[Pause],
-        bound: impl Fn(&Column) -> Duration,
-        columns: &[Column],
-    ) {
+    fn add_row(&mut self, client: &str, pauses: &[Pause], bound: Duration, columns: &[Column]) {
         let mut longest = vec![Duration::ZERO; columns.len()];
         // The pauses that end before the first operation are those of the programs' start.
         let is_counted = |pause: &&Pause| pause.start + pause.length >= columns[0].start;
@@ -120,10 +104,9 @@ impl Verdict {
             *cell = pause.length.max(*cell);
         }
         let mut row = format!("{client:36}");
-        for (pause, column) in longest.iter().zip(columns) {
+        for (pause, Column { title, .. }) in longest.iter().zip(columns) {
             row += &format!("{:13.1}", pause.as_secs_f64());
-            if *pause > bound(column) {
-                let title = &column.title;
+            if *pause > bound {
                 self.delays
                     .push(format!("{title}: {client} paused for {pause:.1?}"));
             }
