@@ -1,7 +1,9 @@
 //! Graceful interruption of commands that send several requests.
 
 use std::{
-    process,
+    fs,
+    future::pending,
+    io, process,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -9,14 +11,14 @@ use std::{
     thread,
 };
 
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::{Exit, Failure};
 
 /// Returns a flag that the first SIGINT or SIGTERM sets, so that the current request can finish. A
-/// second signal exits.
+/// second signal exits. SIGHUP only sets the flag, because a closed terminal can send it twice.
 pub fn interrupt_flag() -> Result<Arc<AtomicBool>, Failure> {
-    let failed = |error: std::io::Error| Failure::new(Exit::System, error.to_string());
+    let failed = |error: io::Error| Failure::new(Exit::System, error.to_string());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()
@@ -24,15 +26,22 @@ pub fn interrupt_flag() -> Result<Arc<AtomicBool>, Failure> {
     let context = runtime.enter();
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+    let mut hang_up = listen_for_hang_up().map_err(failed)?;
     drop(context);
     let interrupted = Arc::new(AtomicBool::new(false));
     let flag = interrupted.clone();
     thread::spawn(move || {
         runtime.block_on(async {
-            for _ in 0..2 {
+            loop {
                 tokio::select! {
                     _ = interrupt.recv() => {}
                     _ = terminate.recv() => {}
+                    () = receive(hang_up.as_mut()) => {
+                        flag.store(true, Ordering::SeqCst);
+                        // A repetition must not interrupt the command's clean-up.
+                        hang_up = None;
+                        continue;
+                    }
                 }
                 if flag.swap(true, Ordering::SeqCst) {
                     process::exit(Exit::Temporary as i32);
@@ -41,4 +50,31 @@ pub fn interrupt_flag() -> Result<Arc<AtomicBool>, Failure> {
         });
     });
     Ok(interrupted)
+}
+
+/// Listens for SIGHUP, unless that would undo `nohup`.
+pub(crate) fn listen_for_hang_up() -> io::Result<Option<Signal>> {
+    if ignores_sighup() {
+        return Ok(None);
+    }
+    signal(SignalKind::hangup()).map(Some)
+}
+
+/// Whether the process was started with SIGHUP ignored.
+fn ignores_sighup() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status
+        .lines()
+        .find_map(|line| line.strip_prefix("SigIgn:"))
+        .and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok());
+    // SIGHUP is number 1, the lowest bit.
+    ignored.is_some_and(|signals| signals & 1 == 1)
+}
+
+/// Waits for the signal, or forever if there is none.
+pub(crate) async fn receive(signal: Option<&mut Signal>) {
+    match signal {
+        Some(signal) => drop(signal.recv().await),
+        None => pending().await,
+    }
 }

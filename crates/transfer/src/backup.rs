@@ -13,7 +13,7 @@ mod summary;
 pub use args::{BackupCommand, SaveArgs};
 pub use commands::run;
 pub use directory::with_latest;
-pub(crate) use download::{probe_tubes, save_tubes};
+pub(crate) use download::{probe_copy, save_tubes};
 pub(crate) use files::BackupTarget;
 pub use reader::{backup_failure, open};
 pub use summary::BackupSummary;

@@ -13,7 +13,7 @@ pub use streams::{
 };
 pub use table::{align_columns, optional_cell};
 pub(crate) use text::{
-    excerpt, failed_job_count, format_milliseconds, one_line, setting_change,
+    excerpt, failed_job_count, format_duration, format_milliseconds, one_line, setting_change,
     unreachable_groups_warning,
 };
-pub use text::{format_duration, job_count, message_count, setting_text, shell_word, value_text};
+pub use text::{job_count, message_count, setting_text, shell_word, value_text};

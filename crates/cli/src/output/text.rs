@@ -80,7 +80,7 @@ pub fn shell_word(text: &str) -> String {
 }
 
 /// Formats seconds as `12s`, `5m`, `3h` or `2d`.
-pub fn format_duration(seconds: u64) -> String {
+pub(crate) fn format_duration(seconds: u64) -> String {
     match seconds {
         0..100 => format!("{seconds}s"),
         100..6_000 => format!("{}m", seconds / 60),

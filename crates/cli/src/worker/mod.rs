@@ -35,7 +35,7 @@ use crate::{
     exit::{Exit, Failure},
     units::{Limit, age},
 };
-use retry::{QueueSeen, call_with_retries};
+use retry::{MissingQueue, call_with_retries};
 use script::{Outcome, Script};
 use shutdown::Shutdown;
 
@@ -172,21 +172,21 @@ struct Worker {
 
 impl Worker {
     fn run(&self) -> Result<(), Failure> {
-        let mut seen = QueueSeen::Never;
+        let mut if_missing = MissingQueue::Fails;
         while !self.shutdown.is_draining() {
-            if let Some(message) = self.pull(seen)? {
+            if let Some(message) = self.pull(if_missing)? {
                 self.process(&message)?;
             }
-            seen = QueueSeen::Before;
+            if_missing = MissingQueue::IsRetried;
         }
         Ok(())
     }
 
-    fn pull(&self, seen: QueueSeen) -> Result<Option<Message>, Failure> {
+    fn pull(&self, if_missing: MissingQueue) -> Result<Option<Message>, Failure> {
         // The first pull does not wait, or else a move could delete the queue before it is seen.
-        let wait_s = match seen {
-            QueueSeen::Never => 0,
-            QueueSeen::Before => WAIT_SECONDS,
+        let wait_s = match if_missing {
+            MissingQueue::Fails => 0,
+            MissingQueue::IsRetried => WAIT_SECONDS,
         };
         let pull = Pull {
             max: Some(1),
@@ -198,7 +198,7 @@ impl Worker {
         // With an idempotency key, a retry on any node returns the same message.
         let key = format!("worker-{:032x}", rand::random::<u128>());
         let call = |key| {
-            call_with_retries(&self.cluster, &request, key, seen, || {
+            call_with_retries(&self.cluster, &request, key, if_missing, || {
                 self.shutdown.is_draining()
             })
         };
@@ -254,8 +254,11 @@ impl Worker {
         // The settlement is retried even during shutdown, so that finished work is not repeated.
         // Settling is idempotent.
         let request = SettleMessages::request(self.queue.clone(), settle);
-        call_with_retries(&self.cluster, &request, None, QueueSeen::Before, || false)?;
-        Ok(())
+        match call_with_retries(&self.cluster, &request, None, MissingQueue::Fails, || false) {
+            // The message is gone with its queue. The next pull waits for the queue to return.
+            Err(error) if error.has_code(Code::QueueNotFound) => Ok(()),
+            result => Ok(result.map(drop)?),
+        }
     }
 
     /// Extends a lease. Returns false only if the cluster reports that it has ended.

@@ -22,12 +22,12 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// waits up to a minute for a failed node in between.
 const MISSING_QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Whether the worker has had a response from a queue.
+/// What `queue_not_found` means for a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum QueueSeen {
-    /// If the queue is missing, its name is probably wrong.
-    Never,
-    Before,
+pub(super) enum MissingQueue {
+    /// Before the first pull, a missing queue's name is probably wrong.
+    Fails,
+    IsRetried,
 }
 
 /// Sends a request, and retries transient errors with exponential backoff. Returns `None` if
@@ -36,10 +36,10 @@ pub(super) fn call_with_retries<O: Operation>(
     client: &Client,
     request: &Request<O>,
     key: Option<&str>,
-    seen: QueueSeen,
+    if_missing: MissingQueue,
     is_cancelled: impl Fn() -> bool,
 ) -> Result<Option<Response<O::Response>>, ClientError> {
-    let mut retries = Retries::new(seen, Instant::now());
+    let mut retries = Retries::new(if_missing, Instant::now());
     let mut backoff = BACKOFF_MIN;
     loop {
         let error = match client.call_with_key(request, key) {
@@ -62,15 +62,15 @@ pub(super) fn call_with_retries<O: Operation>(
 
 /// Decides which errors of one request are retried, and for how long.
 struct Retries {
-    seen: QueueSeen,
+    if_missing: MissingQueue,
     started: Instant,
     missing_since: Option<Instant>,
 }
 
 impl Retries {
-    fn new(seen: QueueSeen, started: Instant) -> Self {
+    fn new(if_missing: MissingQueue, started: Instant) -> Self {
         Self {
-            seen,
+            if_missing,
             started,
             missing_since: None,
         }
@@ -78,7 +78,7 @@ impl Retries {
 
     fn covers(&self, error: &ClientError) -> bool {
         error.is_transient()
-            || (self.seen == QueueSeen::Before && error.has_code(Code::QueueNotFound))
+            || (self.if_missing == MissingQueue::IsRetried && error.has_code(Code::QueueNotFound))
     }
 
     fn have_expired(&mut self, error: &ClientError, now: Instant) -> bool {
@@ -101,9 +101,9 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let missing = ClientError::from(Problem::no_queue("mail"));
-        assert!(!Retries::new(QueueSeen::Never, start).covers(&missing));
+        assert!(!Retries::new(MissingQueue::Fails, start).covers(&missing));
 
-        let mut retries = Retries::new(QueueSeen::Before, start);
+        let mut retries = Retries::new(MissingQueue::IsRetried, start);
         assert!(retries.covers(&missing));
         assert!(!retries.have_expired(&missing, at(300)));
         assert!(!retries.have_expired(&missing, at(420)));

@@ -1,8 +1,6 @@
 //! Signal handling of the worker.
 
 use std::{
-    fs,
-    future::pending,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -10,9 +8,12 @@ use std::{
     thread,
 };
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
 
-use crate::exit::{Exit, Failure};
+use crate::{
+    exit::{Exit, Failure},
+    interrupt::{listen_for_hang_up, receive},
+};
 
 /// The stage of a shutdown.
 #[derive(Debug, Default)]
@@ -34,11 +35,7 @@ impl Shutdown {
         let (mut terminate, mut interrupt, mut hang_up) = {
             let _context = runtime.enter();
             let listen = |kind| signal(kind).map_err(failed);
-            let hang_up = if ignores_sighup() {
-                None
-            } else {
-                Some(listen(SignalKind::hangup())?)
-            };
+            let hang_up = listen_for_hang_up().map_err(failed)?;
             let terminate = listen(SignalKind::terminate())?;
             (terminate, listen(SignalKind::interrupt())?, hang_up)
         };
@@ -67,25 +64,5 @@ impl Shutdown {
 
     pub(super) fn is_aborting(&self) -> bool {
         self.aborting.load(Ordering::Relaxed)
-    }
-}
-
-/// Whether the process was started with SIGHUP ignored, as by `nohup`. Installing a handler would
-/// undo that.
-fn ignores_sighup() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status
-        .lines()
-        .find_map(|line| line.strip_prefix("SigIgn:"))
-        .and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok());
-    // SIGHUP is number 1, the lowest bit.
-    ignored.is_some_and(|signals| signals & 1 == 1)
-}
-
-/// Waits for the signal, or forever if there is none.
-async fn receive(signal: Option<&mut Signal>) {
-    match signal {
-        Some(signal) => drop(signal.recv().await),
-        None => pending().await,
     }
 }

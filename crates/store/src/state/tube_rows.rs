@@ -35,17 +35,19 @@ pub(super) fn rows_of_tubes<'v>(
         }
     }
     first_rows.extend(view.row(Key::Routing)?);
+    let rows_to_read = if tubes.is_empty() { 0 } else { usize::MAX };
     let mut jobs = JobSelection {
         view,
         tubes,
         message_groups: BTreeSet::new(),
     };
-    let job_rows = view.family_rows(JOBS_CF)?.flat_map(move |row| {
-        match row.and_then(|row| jobs.rows_of(row)) {
+    let job_rows = view
+        .family_rows(JOBS_CF)?
+        .take(rows_to_read)
+        .flat_map(move |row| match row.and_then(|row| jobs.rows_of(row)) {
             Ok(rows) => rows.into_iter().map(Ok).collect(),
             Err(error) => vec![Err(error)],
-        }
-    });
+        });
     let first_rows = first_rows.into_iter().map(|row| Ok((row, None)));
     Ok(first_rows.chain(job_rows))
 }

@@ -49,9 +49,10 @@ pub(crate) fn save_tubes(
     target.finish().map(drop)
 }
 
-/// Starts the same copy and cancels it, to see whether a node can serve it now.
-pub(crate) fn probe_tubes(admin: &Client, group: GroupId, pattern: &str) -> Result<(), Failure> {
-    let query = tubes_query(group, pattern);
+/// Starts a copy and cancels it, to see whether a node can serve one now.
+pub(crate) fn probe_copy(admin: &Client, group: GroupId) -> Result<(), Failure> {
+    // No name starts with a hyphen, so the node has nothing to read.
+    let query = tubes_query(group, "-");
     admin.stream(&format!("/v1/backup?{query}")).map(drop)
 }
 

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use trellis_api::admin::GroupsOverview;
+use trellis_api::admin::{GroupsOverview, ListedRule};
 use trellis_cli::{
     client::ClientError,
     exit::{Exit, Failure},
@@ -98,6 +98,15 @@ pub(super) fn check_no_other(
         }
     }
     Ok(())
+}
+
+/// Counts the marked moves other than `own` that bring jobs to `group`.
+pub(super) fn count_others(overview: &GroupsOverview, group: GroupId, own: Option<&Mark>) -> u64 {
+    let is_other = |rule: &&ListedRule| {
+        moved_pattern(&rule.pattern).is_some() && own.is_none_or(|mark| mark.0 != rule.pattern)
+    };
+    let others = overview.rules.iter().filter(is_other);
+    others.filter(|rule| rule.groups.contains(&group)).count() as u64
 }
 
 fn moved_pattern(rule: &str) -> Option<&str> {

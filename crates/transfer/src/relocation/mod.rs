@@ -164,7 +164,18 @@ fn add_mark(remote: &Remote, directory: &mut Directory) -> Result<(), Failure> {
     let recorded = &mut directory.state.mark;
     let mark = recorded.get_or_insert_with(|| Mark::new(&pattern)).clone();
     directory.save()?;
-    let overview = mark.add(remote, &groups)?;
+    let overview = match mark.add(remote, &groups) {
+        // Release 0.7.0 has deleted jobs without a mark. They must not wait for an unrelated shard.
+        Err(failure) if !directory.state.is_abortable() => {
+            remote.check_interrupted()?;
+            notice(&format!(
+                "warning: the move is not marked: {}",
+                failure.message
+            ));
+            return Ok(());
+        }
+        added => added?,
+    };
     if !directory.state.is_marked {
         mark::check_no_other(&overview, &pattern, Some(&mark))?;
         directory.state.is_marked = true;

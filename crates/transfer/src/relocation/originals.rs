@@ -3,11 +3,7 @@
 use trellis_api::{
     Code, Operation as _, queues::ProposedChange, routes::PreviewQueue, settings::ChangedSettings,
 };
-use trellis_cli::{
-    client::ClientError,
-    exit::Failure,
-    output::{format_duration, notice},
-};
+use trellis_cli::{client::ClientError, exit::Failure, output::notice};
 use trellis_types::TubeName;
 
 use super::{
@@ -72,9 +68,8 @@ fn warn_of_expiry(remote: &Remote, name: &TubeName, retention_s: u32) -> Result<
     let expiring = preview.parse()?.discards;
     if expiring > 0 {
         notice(&format!(
-            "warning: {} of {name} will expire when it gets back its retention of {}",
-            job_count_text(expiring),
-            format_duration(retention_s.into())
+            "warning: {} of {name} will expire when it gets back its retention of {retention_s}s",
+            job_count_text(expiring)
         ));
     }
     Ok(())

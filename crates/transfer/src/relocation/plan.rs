@@ -14,7 +14,7 @@ use trellis_api::{
 };
 use trellis_cli::{
     exit::{Exit, Failure},
-    output::{align_columns, format_duration},
+    output::align_columns,
     queues::backlog,
 };
 use trellis_queue::Feature;
@@ -102,7 +102,8 @@ impl Plan {
             let staying = tubes
                 .iter()
                 .filter(|(name, tube)| tube.managed && stays(name));
-            plan.check_room(group, staying.count() as u64)?;
+            let other_moves = mark::count_others(&overview, group.group, None);
+            plan.check_room(group, staying.count() as u64, other_moves)?;
         }
         check_admin_permissions(remote)?;
         // A preview needs the same permission as the changes to a queue.
@@ -150,7 +151,12 @@ impl Plan {
     }
 
     /// Refuses a new shard that certainly lacks room. The move repeats this with the copy.
-    fn check_room(&self, group: &Group, staying_queues: u64) -> Result<(), Failure> {
+    fn check_room(
+        &self,
+        group: &Group,
+        staying_queues: u64,
+        other_moves: u64,
+    ) -> Result<(), Failure> {
         let mut queues = staying_queues;
         let mut need = Need::default();
         for (route, queue) in self.queues.values() {
@@ -167,7 +173,7 @@ impl Plan {
                 with_commas(limits::QUEUES_MAX)
             )));
         }
-        need.check(group, Fill::WithHeadroom)
+        need.check(group, Fill::WithHeadroom { other_moves })
     }
 
     /// Returns what the user is asked to confirm.
@@ -236,9 +242,8 @@ fn notes(queue: &Queue) -> Vec<String> {
         .as_ref()
         .and_then(|settings| settings.retention_s)
     {
-        let retention = format_duration(retention_s.into());
         notes.push(format!(
-            "its retention of {retention} is lifted during the move"
+            "its retention of {retention_s}s is lifted during the move"
         ));
     }
     if queue.failed_jobs > 0 {
@@ -501,7 +506,7 @@ mod tests {
                 "memory": { "used": 0, "allowed": memory },
             });
             let group = serde_json::from_value(group).expect("a shard");
-            match (plan.check_room(&group, queues), expected) {
+            match (plan.check_room(&group, queues, 0), expected) {
                 (Ok(()), None) => {}
                 (Err(failure), Some(reason)) if failure.message.contains(reason) => {}
                 other => panic!("{other:?}"),

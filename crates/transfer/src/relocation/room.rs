@@ -17,7 +17,11 @@ use crate::report::with_commas;
 #[derive(Clone, Copy)]
 pub(super) enum Fill {
     /// Up to the 80% at which `TrellisMemoryFilling` fires. The rest is for the other tenants.
-    WithHeadroom,
+    ///
+    /// Each of the `other_moves` into the shard may still bring jobs that the shard does not count
+    /// yet, and one of them may fill it to 80%. The others then share the next 10%: beside two other
+    /// moves, this one may take 5%.
+    WithHeadroom { other_moves: u64 },
     /// All of it, because a move that has begun to delete can only go on.
     Completely,
 }
@@ -84,14 +88,16 @@ impl Need {
                 format!("shard {shard} refuses puts; run `trellis health` on one of its nodes");
             return Err(Failure::new(Exit::Failed, reason));
         }
-        let (percent, rule) = match fill {
-            Fill::WithHeadroom => (80, ", because a move leaves a fifth free"),
-            Fill::Completely => (100, ""),
+        let (percent, other_moves) = match fill {
+            Fill::WithHeadroom { other_moves } => (80, other_moves),
+            Fill::Completely => (100, 0),
         };
-        let share = |bytes: u64| (u128::from(bytes) * percent / 100) as u64;
-        let free_memory = group
-            .memory
-            .map(|memory| share(memory.allowed).saturating_sub(memory.used));
+        let room = |total: u64, used: u64| {
+            let own = (total / 100 * percent).saturating_sub(used);
+            let beside_others = (total / 10).checked_div(other_moves);
+            own.min(beside_others.unwrap_or(own))
+        };
+        let free_memory = group.memory.map(|memory| room(memory.allowed, memory.used));
         let disks = group
             .members
             .iter()
@@ -100,12 +106,24 @@ impl Need {
         let free_disk = group.job_bytes_free.or(disks.map(|disk| disk.free).min());
         for (unit, needed, available) in [
             ("bytes of memory", self.memory, free_memory),
-            ("bytes of jobs", self.bodies, free_disk.map(share)),
+            (
+                "bytes of jobs",
+                self.bodies,
+                free_disk.map(|free| room(free, 0)),
+            ),
         ] {
             if let Some(available) = available.filter(|available| *available < needed) {
+                let advice = match fill {
+                    Fill::WithHeadroom { other_moves: 1.. } => {
+                        " beside other moves: first finish those that `trellis group list` shows"
+                    }
+                    Fill::WithHeadroom { .. } => {
+                        ", because a move leaves a fifth free: let workers reduce the backlog, or enlarge the shard"
+                    }
+                    Fill::Completely => ": let its workers free some",
+                };
                 let reason = format!(
-                    "shard {shard} would need room for {} {unit}, but has room for only {}{rule}. Let workers \
-                     reduce the backlog, or enlarge the shard",
+                    "shard {shard} would need room for {} {unit}, but has room for only {}{advice}",
                     with_commas(needed),
                     with_commas(available)
                 );
@@ -128,10 +146,13 @@ mod tests {
             memory: 700,
             bodies: 400,
         };
+        let alone = Fill::WithHeadroom { other_moves: 0 };
+        let second = Fill::WithHeadroom { other_moves: 1 };
         for (job_bytes_free, used, fill, expected) in [
-            (500, 100, Fill::WithHeadroom, None),
-            (500, 101, Fill::WithHeadroom, Some("700 bytes of memory")),
-            (499, 100, Fill::WithHeadroom, Some("400 bytes of jobs")),
+            (5_000, 0, second, Some("only 100 beside other moves")),
+            (500, 100, alone, None),
+            (500, 101, alone, Some("700 bytes of memory")),
+            (499, 100, alone, Some("400 bytes of jobs")),
             (400, 300, Fill::Completely, None),
             (400, 301, Fill::Completely, Some("700 bytes of memory")),
             (0, 0, Fill::Completely, Some("refuses puts")),

@@ -27,6 +27,7 @@ use trellis_types::{GroupId, JobId, TubeName, limits::BULK_MESSAGES_MAX};
 
 use super::{
     copies::JobCopy,
+    mark,
     originals::retention_change,
     plan::job_total,
     reassignment::{Owners, Reassignment},
@@ -35,7 +36,7 @@ use super::{
     state::{Directory, Original, Stage},
 };
 use crate::{
-    backup::{probe_tubes, save_tubes},
+    backup::{probe_copy, save_tubes},
     progress::Progress,
     report::job_count_text,
 };
@@ -54,6 +55,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that a pending rule gets to reach the other shards. If a queue is deleted before its
 /// shard refuses puts, a put recreates the tube. That loses nothing, but can cost a round.
 const RULE_SPREAD_TIME: Duration = Duration::from_millis(300);
+
+/// The time that a node gets to notice that a probe is canceled, and to free its slot for backups.
+const PROBE_END_TIME: Duration = Duration::from_millis(300);
 
 type Tubes = BTreeMap<TubeName, QueueSummary>;
 
@@ -274,18 +278,23 @@ impl Source<'_> {
             remote.set_closed(name, originals[name].closed)
         })?;
         remote.retry(|| {
-            probe_tubes(&remote.admin, shard, &self.reassignment.pattern)
-                .map_err(|failure| temporary(failure.message))
+            probe_copy(&remote.admin, shard).map_err(|failure| temporary(failure.message))
         })?;
+        thread::sleep(PROBE_END_TIME);
         Ok(obstacle)
     }
 
     /// Checks that the recorded copies and those in `taken` fit into their new shards.
     fn check_room(&self, owners: &Owners, taken: &[(String, JobCopy)]) -> Result<(), Failure> {
-        let fill = if self.directory.state.is_abortable() {
-            Fill::WithHeadroom
-        } else {
-            Fill::Completely
+        let state = &self.directory.state;
+        let overview = self.remote.overview()?;
+        let fill = |shard| {
+            if state.is_abortable() {
+                let other_moves = mark::count_others(&overview, shard, state.mark.as_ref());
+                Fill::WithHeadroom { other_moves }
+            } else {
+                Fill::Completely
+            }
         };
         let copies = self.copies.iter().chain(taken.iter().map(|(_, copy)| copy));
         let needs = Need::of_copies(copies, owners);
@@ -294,7 +303,7 @@ impl Source<'_> {
             for (shard, need) in &needs {
                 let group = groups.iter().find(|group| group.group == *shard);
                 let group = group.ok_or_else(|| temporary(format!("shard {shard} is unknown")))?;
-                need.check(group, fill)?;
+                need.check(group, fill(*shard))?;
             }
             Ok(())
         };

@@ -117,8 +117,10 @@ impl Directory {
             let parent = path.parent().filter(|parent| *parent != Path::new(""));
             // A missing parent is not created, because that could hide a volume that is not
             // mounted.
-            fs::metadata(parent.unwrap_or(Path::new(".")))
-                .map_err(|error| failure(path, &error))?;
+            fs::metadata(parent.unwrap_or(Path::new("."))).map_err(|error| {
+                let reason = format!("{}: its parent directory: {error}", path.display());
+                Failure::new(Exit::Disk, reason)
+            })?;
             return Ok(None);
         }
         let handle = lock(path)?;

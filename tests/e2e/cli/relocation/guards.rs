@@ -13,7 +13,7 @@ use trellis_testkit::{Client, Release, user::text, wait_until};
 use super::{
     MOVE, bodies, consumers::WebSocketWorker, tube, two_shards, two_shards_with, when_linked,
 };
-use crate::cli::{ChildGuard, Outcome, Shell};
+use crate::cli::{ChildGuard, Outcome, Shell, binary};
 
 const OTHER_MOVE: &str = "tubes relocate a.* --group 1 --dir other --yes";
 
@@ -126,11 +126,17 @@ fn no_job_expires_while_a_move_waits_and_an_abort_says_how_many_will() {
 fn an_interrupt_before_the_deletion_reopens_the_queues() {
     let shell = two_shards();
     hold_a_job(&shell);
-    let command = shell.start(&format!("{MOVE} --yes"), "");
-    wait_for_pause(&shell, "a.busy");
-    kill_process(Pid::from_child(&command), Signal::INT).expect("a process");
-    Outcome::wait_for(command).expect_exit(75, "the queues are as before");
-    assert_serves(&shell, "a.busy");
+    for signal in [Signal::INT, Signal::HUP] {
+        // The test itself may run under `nohup`.
+        let mut command = shell.command("env".as_ref(), b"");
+        command.arg("--default-signal=HUP").arg(binary());
+        let command = command.args(MOVE.split(' ')).arg("--yes").spawn();
+        let command = command.expect("it starts");
+        wait_for_pause(&shell, "a.busy");
+        kill_process(Pid::from_child(&command), signal).expect("a process");
+        Outcome::wait_for(command).expect_exit(75, "the queues are as before");
+        assert_serves(&shell, "a.busy");
+    }
 }
 
 /// Only the copy shows the keys and labels, which more than double the size of these messages.
