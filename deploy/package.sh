@@ -49,6 +49,8 @@ gzip -9n "$root"/usr/share/man/man1/*
 "$binary" completions bash >"$root/usr/share/bash-completion/completions/trellis"
 "$binary" completions zsh >"$root/usr/share/zsh/vendor-completions/_trellis"
 "$binary" completions fish >"$root/usr/share/fish/vendor_completions.d/trellis.fish"
+install -D -m 644 deploy/debian/needrestart.conf "$root/etc/needrestart/conf.d/trellis.conf"
+echo /etc/needrestart/conf.d/trellis.conf >"$root/DEBIAN/conffiles"
 install -m 755 deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm "$root/DEBIAN/"
 # dpkg-shlibdeps lists the required libraries, and needs a source package's control file.
 mkdir "$work/debian"

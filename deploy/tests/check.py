@@ -120,6 +120,14 @@ def check_units():
                 problem(f"{unit.name}: {done.stderr.strip()}")
 
 
+def check_needrestart() -> None:
+    """Ubuntu Server restarts the services of an updated package or library, unless an override matches their units."""
+    script = "do $ARGV[0] or $@ and die; exit !grep { $ARGV[1] =~ $_ && !$nrconf{override_rc}{$_} } keys %{$nrconf{override_rc}}"
+    for unit in sorted((DEPLOY / "debian").glob("*.service")):
+        if subprocess.run(["perl", "-e", script, DEPLOY / "debian/needrestart.conf", unit.name], timeout=60).returncode:
+            problem(f"needrestart.conf does not exempt {unit.name}")
+
+
 def check_python():
     ruff = "--no-cache --config pyproject.toml . ../sbom.py"
     with tempfile.TemporaryDirectory() as cache:
@@ -241,6 +249,7 @@ def main():
     check_chart()
     check_sidecar()
     check_units()
+    check_needrestart()
     check_python()
     check_monitoring()
     run("haproxy", "-c", "-q", "-f", DEPLOY / "compose/haproxy.cfg")

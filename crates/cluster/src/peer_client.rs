@@ -19,7 +19,7 @@ use crate::{ClusterContext, timeouts::CHANGE_TIMEOUT};
 pub const HOPS_MAX: u32 = 3;
 
 /// How long a connection attempt may take, including the name resolution.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NO_RESPONSE: &str =
     "no response: the machine is down, the process is frozen, or packets are being dropped";
@@ -57,7 +57,17 @@ pub(crate) async fn classify_failed_hello(
     address: &str,
     error: CallError,
 ) -> NoResponse {
-    let attempt = timeout(CONNECT_TIMEOUT, peers.probe(address)).await;
+    classify_failed_hello_within(peers, address, error, CONNECT_TIMEOUT).await
+}
+
+/// Like [`classify_failed_hello`]. An address that has not answered after `limit` is unreachable.
+pub(crate) async fn classify_failed_hello_within(
+    peers: &Peers,
+    address: &str,
+    error: CallError,
+    limit: Duration,
+) -> NoResponse {
+    let attempt = timeout(limit, peers.probe(address)).await;
     let reachability = attempt.unwrap_or(Reachability::Unreachable);
     let reason = match reachability {
         Reachability::Connected => format!("accepts connections but does not answer: {error}"),

@@ -42,7 +42,7 @@ pub use blocking::{blocking, run_blocking_inline};
 pub use clocks::{ClockSource, VoterClock};
 pub use disk_quota::DiskQuota;
 pub use errors::{BuildError, ChangeError, Elapsed, ProposeError, ReadError};
-pub use fail_stop::{FAIL_STOP_EXIT_CODE, fail_stop, set_fail_stop_hook};
+pub use fail_stop::{FAIL_STOP_EXIT_CODE, IoCause, fail_stop, set_fail_stop_hook};
 pub use feature_level::UnsupportedLevelError;
 pub use grpc::GrpcTransport;
 pub use handle::Consensus;

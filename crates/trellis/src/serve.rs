@@ -59,7 +59,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
-    for message in settings.unprotected_ports() {
+    for message in settings.notices() {
         tracing::warn!("{message}");
     }
     for message in args.ignored_flag_warnings() {

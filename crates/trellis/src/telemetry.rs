@@ -4,11 +4,16 @@
 //! error the log is muted, so that the reason remains the last line.
 
 use std::{
+    env,
     io::{self, IsTerminal as _, Write},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        LazyLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use serde_json::json;
+use tracing::{Level, Metadata};
 use tracing_subscriber::{
     EnvFilter,
     fmt::{
@@ -22,6 +27,23 @@ use crate::exit::{Exit, Failure};
 
 /// Whether error messages outside the log are printed as JSON.
 static JSON_OUTPUT: AtomicBool = AtomicBool::new(false);
+
+/// Whether standard error is systemd's journal. A child process inherits the variable even if its
+/// output is redirected, so the variable names the stream's device and inode.
+static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
+    let stream = rustix::fs::fstat(io::stderr()).ok();
+    let stream = stream.map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino));
+    stream.is_some() && stream == env::var("JOURNAL_STREAM").ok()
+});
+
+/// Returns the prefix from which the journal takes a line's priority. It does not store the prefix.
+fn journal_prefix(level: Level) -> &'static str {
+    match level {
+        Level::ERROR if *IS_JOURNAL => "<3>",
+        Level::WARN if *IS_JOURNAL => "<4>",
+        _ => "",
+    }
+}
 
 /// Makes [`print_error`] write JSON from now on. It can be called before logging starts, so that a
 /// validation error is JSON too.
@@ -49,6 +71,7 @@ pub(crate) fn print_error(message: &str, exit: Option<Exit>) {
     } else {
         format!("trellis: {message}\n")
     };
+    let line = format!("{}{line}", journal_prefix(Level::ERROR));
     // `eprintln!` would panic if standard error is closed.
     let _ = io::stderr().write_all(line.as_bytes());
 }
@@ -137,6 +160,13 @@ impl<'a> MakeWriter<'a> for TaggedStderr {
             bytes.extend_from_slice(b" | ");
         }
         LineBuffer { bytes }
+    }
+
+    fn make_writer_for(&'a self, event: &Metadata<'_>) -> LineBuffer {
+        let mut line = self.make_writer();
+        line.bytes
+            .splice(..0, journal_prefix(*event.level()).bytes());
+        line
     }
 }
 

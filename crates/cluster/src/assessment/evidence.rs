@@ -138,18 +138,25 @@ impl Collector<'_> {
             None => self.inferred_impairment(node, report.as_ref().map(|(report, _)| report)),
         };
         let observed = self.observed_impairment(node, report.as_ref());
-        let has_failed_check = matches!(self.trial.self_checks.get(&node), Some(Err(_)));
-        if own_account.as_deref() == Some(DRAINING) && observed.is_none() && !has_failed_check {
-            return Condition::Draining;
-        }
-        if let Some(reason) = own_account.or(observed) {
+        // A drain is no fault, so it must not hide one.
+        let is_draining = own_account.as_deref() == Some(DRAINING);
+        let own_fault = if is_draining { None } else { own_account };
+        if let Some(reason) = own_fault.or(observed) {
             return Condition::Impaired(reason);
         }
-        if !contact.serves() {
+        if !is_draining && !contact.serves() {
             return Condition::Impaired("is not serving clients".to_owned());
         }
         if let Some(Err(error)) = self.trial.self_checks.get(&node) {
-            return Condition::Unknown(format!("did not answer the check ({error})"));
+            let reason = format!("did not answer the check ({error})");
+            return if is_draining {
+                Condition::Impaired(reason)
+            } else {
+                Condition::Unknown(reason)
+            };
+        }
+        if is_draining {
+            return Condition::Draining;
         }
         // A follower receives the rows of the other members, but not their self-checks.
         let has_reported = if self.leads() {

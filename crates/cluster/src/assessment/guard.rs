@@ -26,6 +26,8 @@ use crate::{
 const TRIAL_TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(Duration::from_millis(500));
 /// The limit for a whole assessment, including the wait for the trials of other guards.
 const ASSESSMENT_TIMEOUT: Duration = Duration::from_secs(8);
+/// A follower waits longer than that, so that it gets the leader's own reason.
+const FORWARD_TIMEOUT: Duration = ASSESSMENT_TIMEOUT.saturating_add(Duration::from_millis(500));
 /// How long a new leader may need to learn which voters are live. It pings them every 200 ms.
 const LIVENESS_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -39,7 +41,7 @@ pub(crate) async fn assess(context: &ClusterContext) -> Assessment {
         &context.peers,
         leader,
         &address,
-        ASSESSMENT_TIMEOUT,
+        FORWARD_TIMEOUT,
         |mut peer| async move { peer.assess(pb::AssessRequest {}).await },
     );
     match call.await {

@@ -13,10 +13,13 @@ use trellis_types::{NodeId, manual_link};
 use super::state::ConnectionProbe;
 use crate::{
     ClusterContext,
-    bootstrap::replacement::{awaited_members, fork_cause, fork_next_step},
+    bootstrap::{
+        alone,
+        replacement::{awaited_members, fork_cause, fork_next_step},
+    },
     health::contact::Contacts,
     peer_client,
-    timeouts::REPORT_INTERVAL,
+    timeouts::{REPORT_INTERVAL, STATUS_REPORT_AGE_MAX},
 };
 
 /// How often a working connection is tested again. Established connections outlive a wrong
@@ -84,7 +87,9 @@ pub(super) fn own_warnings(context: &ClusterContext) -> Vec<Warning> {
         ));
     }
     let awaited = awaited_members(context).join(", ");
-    if !awaited.is_empty() {
+    if awaited.is_empty() {
+        warnings.extend(alone::warning(context));
+    } else {
         warnings.push(Warning::new(
             WarningKind::MembersAwaited,
             format!("this restored or recovered cluster still awaits {awaited}"),
@@ -104,8 +109,13 @@ pub(crate) async fn probe_periodically(context: Arc<ClusterContext>) {
     let is_due = |contacts: &Contacts, node: NodeId| {
         let mut probes = context.assessment.probes.lock();
         if !contacts.with(node).stores() {
-            // The voter may return with another certificate or address.
-            probes.remove(&node);
+            // The voter may return with another certificate or address. But a probe that is newer
+            // than its silence has tested that, as in a new cluster before the first reports.
+            let is_old =
+                |probe: &ConnectionProbe| time::since(probe.started_at) > STATUS_REPORT_AGE_MAX;
+            if probes.get(&node).is_some_and(is_old) {
+                probes.remove(&node);
+            }
             return false;
         }
         probes.get(&node).is_none_or(|probe| {

@@ -5,6 +5,7 @@
 //! place of another. `siblings` looks for a second such cluster, and `ancestry` decides between
 //! them.
 
+pub(crate) mod alone;
 mod ancestry;
 pub(crate) mod plan;
 pub(crate) mod replacement;

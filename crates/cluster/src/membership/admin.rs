@@ -269,17 +269,19 @@ async fn check_removal(
 ) -> Result<Member, AdminError> {
     let mut view = cluster_view(context, consensus);
     let member = view.find_member(name_or_id)?;
-    // A voter that has just stopped still looks live. If the new majority needed it, the removal
+    // A voter that has just stopped still seems to vote. If the new majority needed it, the removal
     // would stop the cluster, and could not be undone without that voter.
     let mut greetings = Vec::new();
     for other in view.membership.members.values() {
-        if other.id != member.id && other.id != context.id() && view.is_live(other.id) {
+        if other.id != member.id && other.id != context.id() && view.votes(other.id) {
             greetings.push(async move { (other.id, greet(context, other).await.is_ok()) });
         }
     }
     let answers = join_all(greetings).await;
     for (id, responds) in answers {
-        view.member_views.entry(id).or_default().live = responds;
+        let other = view.member_views.entry(id).or_default();
+        other.serves &= responds;
+        other.stores &= responds;
     }
     view.check_remove(&member, force)?;
     if view.membership.voters.len() > 1 {
@@ -303,7 +305,7 @@ async fn drain(
 ) -> Result<bool, AdminError> {
     let needs_drain = || {
         let cluster_view = cluster_view(context, consensus);
-        !force && cluster_view.membership.is_voter(member.id) && cluster_view.is_live(member.id)
+        !force && cluster_view.membership.is_voter(member.id) && cluster_view.serves(member.id)
     };
     let send = |mut peer: PeerClient<_>| async move { peer.drain(pb::DrainRequest {}).await };
     let limit = DRAIN_WAIT + TRANSFER_TIMEOUT;

@@ -5,14 +5,15 @@
 //! plan is stored: each step follows from the current view, so a new leader continues an
 //! interrupted change.
 //!
-//! A member is *dead* if it is not live and has no open incarnation, so that it cannot be serving
-//! clients. A learner with the name of a dead voter is that voter's *replacement*. One joint change
+//! A member is *dead* if it is not active and has no open incarnation, so that it cannot be serving
+//! clients. A voter is *active* while it serves clients, and a learner while it reports. A drained
+//! voter is not active, but still *votes*. A learner with the name of a dead voter is that voter's *replacement*. One joint change
 //! promotes the replacement and removes the dead voter, so the number of voters stays the same.
 //!
 //! Invariants:
 //! - A name is given to a new ID only if every member with that name is dead.
-//! - A learner is promoted only if it is live, has caught up and is not quarantined. The other
-//!   voters must be live too, with the exception below.
+//! - A learner is promoted only if it reports, has caught up and is not quarantined. The other
+//!   voters must vote, with the exception below.
 //! - New nodes join one at a time. A replacement does not wait for another learner, nor for a dead
 //!   voter whose own replacement is ready, because either would deadlock (ADR 0006).
 //! - A voter is not removed merely because it is unreachable.
@@ -36,10 +37,15 @@ const PROMOTION_DELAY_MAX: Duration = STALL_TIMEOUT;
 /// The leader's view of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberView {
-    /// Whether the member serves clients or, for a learner, sends reports. Always true for the
-    /// leader itself. This field and the next two come from `health::contact`.
-    pub live: bool,
-    /// Whether the member's process responds, as a learner's does before it is live.
+    /// Whether the member serves clients. This field and the next four come from `health::contact`,
+    /// and are true for the leader itself.
+    pub serves: bool,
+    /// Whether the member takes part in replication, and is not excluded for low disk space.
+    pub stores: bool,
+    /// Whether the member has just sent a report. A learner may have no incarnation yet, and must
+    /// not vote before it has reported its disk space, or the leader would refuse puts until it has.
+    pub reports: bool,
+    /// Whether the member's process responds, as a learner's does before it reports.
     pub runs: bool,
     /// Whether the member has recently acknowledged a Raft message.
     pub acknowledges: bool,
@@ -219,7 +225,7 @@ pub enum MembershipError {
     /// The removal would leave no voter.
     #[error("{0} is the only voter and cannot be removed")]
     LastVoter(String),
-    /// After the removal, the live voters would not be a majority.
+    /// After the removal, the voters that vote would not be a majority.
     #[error(
         "without {name}, the cluster would need {needed} of its {remaining} voters, but only {reachable} are reachable; \
          restart the others first, or correct what `trellis status` reports about them"
@@ -231,7 +237,7 @@ pub enum MembershipError {
         needed: usize,
         /// The number of remaining voters.
         remaining: usize,
-        /// The number of remaining voters that are live.
+        /// The number of remaining voters that vote.
         reachable: usize,
     },
     /// The removal would leave two voters, and the failure of either would stop the cluster.
@@ -317,7 +323,7 @@ impl ClusterView {
             if remaining.is_empty() {
                 return Err(MembershipError::LastVoter(name));
             }
-            let reachable = remaining.iter().filter(|id| self.is_live(***id)).count();
+            let reachable = remaining.iter().filter(|id| self.votes(***id)).count();
             let needed = remaining.len() / 2 + 1;
             if reachable < needed {
                 let remaining = remaining.len();
@@ -328,9 +334,9 @@ impl ClusterView {
                     reachable,
                 });
             }
-            // Removing an unreachable voter needs no `force`: the cluster already tolerates no
-            // further failure.
-            if remaining.len() == 2 && self.is_live(member.id) && !force {
+            // Removing a voter that does not vote needs no `force`: the cluster already tolerates
+            // no further failure.
+            if remaining.len() == 2 && self.votes(member.id) && !force {
                 return Err(MembershipError::NoFaultTolerance(name));
             }
         }
@@ -405,15 +411,23 @@ impl ClusterView {
         })
     }
 
-    pub(crate) fn is_live(&self, id: NodeId) -> bool {
-        id == self.leader || self.member_view(id).live
+    pub(crate) fn serves(&self, id: NodeId) -> bool {
+        id == self.leader || self.member_view(id).serves
+    }
+
+    /// Whether the cluster can rely on this voter for a majority. It need not serve clients for
+    /// that, as after a drain. A new leader does not know yet how far the others are behind.
+    pub(crate) fn votes(&self, id: NodeId) -> bool {
+        let member = self.member_view(id);
+        let is_behind = member.lag.is_some() && !member.has_caught_up();
+        self.serves(id) || (member.stores && !member.quarantined && !is_behind)
     }
 
     fn is_voter(&self, id: NodeId) -> bool {
         self.membership.is_voter(id)
     }
 
-    /// Whether `voter` is dead, and a learner with its name is live, has caught up and is not
+    /// Whether `voter` is dead, and a learner with its name reports, has caught up and is not
     /// quarantined.
     fn has_ready_replacement(&self, voter: NodeId) -> bool {
         let Some(dead) = self.membership.members.get(&voter) else {
@@ -421,7 +435,7 @@ impl ClusterView {
         };
         let is_ready = |learner: &Member| {
             let member_view = self.member_view(learner.id);
-            member_view.live && !member_view.quarantined && member_view.has_caught_up()
+            member_view.reports && !member_view.quarantined && member_view.has_caught_up()
         };
         let mut others = self.membership.members.values();
         !self.may_be_alive(voter)
@@ -429,10 +443,16 @@ impl ClusterView {
                 .any(|other| other.name == dead.name && !self.is_voter(other.id) && is_ready(other))
     }
 
-    /// Whether the member is live or still has an open incarnation, and so may be serving clients.
+    /// Whether the member is active or still has an open incarnation, and so may be serving clients.
     /// Otherwise it is dead.
     fn may_be_alive(&self, id: NodeId) -> bool {
-        self.is_live(id) || self.member_view(id).has_open_incarnation
+        let member = self.member_view(id);
+        let is_active = if self.is_voter(id) {
+            self.serves(id)
+        } else {
+            member.reports
+        };
+        is_active || member.has_open_incarnation
     }
 
     /// Returns the step that makes `learner` a voter, or a message that says what it is waiting
@@ -445,12 +465,12 @@ impl ClusterView {
         let Member { id, name, .. } = learner;
         let member_view = self.member_view(*id);
         // Each new message is logged, so this one leaves the progress to the member's status.
-        if !member_view.live && member_view.runs {
+        if !member_view.reports && member_view.runs {
             return Err(format!(
                 "{name} ({id}) is waiting for its copy of the state"
             ));
         }
-        if !member_view.live {
+        if !member_view.reports {
             return Err(format!(
                 "{name} ({id}) is waiting to become a voter, but is unreachable"
             ));
@@ -481,7 +501,7 @@ impl ClusterView {
         let is_being_replaced = |voter| dead.is_some() && self.has_ready_replacement(voter);
         let unreachable: Vec<String> = voters
             .iter()
-            .filter(|voter| Some(**voter) != dead && !self.is_live(**voter))
+            .filter(|voter| Some(**voter) != dead && !self.votes(**voter))
             .filter(|voter| !is_being_replaced(**voter))
             .map(|voter| match self.membership.members.get(voter) {
                 Some(member) => member.name.clone(),

@@ -72,10 +72,13 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
         ])
         .max();
     let contacts = Contacts::now(context);
+    let low_on_disk = context.low_disk_minority();
     let view_of = |id: NodeId| {
         if id == context.id() {
             return MemberView {
-                live: true,
+                serves: true,
+                stores: true,
+                reports: true,
                 runs: true,
                 acknowledges: true,
                 has_open_incarnation: open.contains(&id),
@@ -98,13 +101,9 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
         let progress = metrics.peers.iter().find(|peer| peer.node == id);
         let matched = progress.and_then(|peer| peer.matched);
         MemberView {
-            // A learner may have no incarnation yet. It also must not vote before it has reported
-            // its disk space, or the leader would refuse puts until it has.
-            live: if membership.is_voter(id) {
-                contact.serves()
-            } else {
-                has_fresh_report
-            },
+            serves: contact.serves(),
+            stores: contact.stores() && !low_on_disk.contains(&id),
+            reports: has_fresh_report,
             runs: contact.runs(),
             acknowledges: contact.acknowledges(),
             has_open_incarnation: open.contains(&id),

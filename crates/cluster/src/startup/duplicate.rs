@@ -30,18 +30,26 @@ use trellis_consensus::time;
 use trellis_rpc::{BootId, Reachability, pb};
 use trellis_types::NodeId;
 
-use super::hello::HelloError;
+use super::{hello::HelloError, requests::REQUEST_TIMEOUT};
 use crate::{
     ClusterContext, IdentityChange,
     bootstrap::replacement,
     convert,
     health::contact::Contacts,
     lifecycle::Stage,
-    peer_client::{self, classify_failed_hello},
+    peer_client::{self, CONNECT_TIMEOUT, classify_failed_hello_within},
 };
 
 /// How long [`probe_address`] waits for a hello response.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long it then waits for a connection to another node's address. That node's hello is waiting
+/// for the result, and would never get a response if its former address drops packets.
+const PEER_CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+
+const _: () = assert!(
+    PROBE_TIMEOUT.as_millis() + PEER_CONNECT_TIMEOUT.as_millis() < REQUEST_TIMEOUT.as_millis()
+);
 
 /// How long a node that starts at a new address waits for the original to restart at the old one.
 /// This exceeds the restart delay of a supervisor.
@@ -130,10 +138,12 @@ pub(crate) fn decide_claim(
 async fn probe_address(context: &ClusterContext, node: NodeId, address: &str) -> AddressProbe {
     // Channels are cached by node ID, but this node probes its own ID at several addresses. The
     // default ID gets a new, uncached channel.
-    let channel_key = if node == context.id() {
-        NodeId::default()
+    let is_own_id = node == context.id();
+    let channel_key = if is_own_id { NodeId::default() } else { node };
+    let connect_timeout = if is_own_id {
+        CONNECT_TIMEOUT
     } else {
-        node
+        PEER_CONNECT_TIMEOUT
     };
     let call = peer_client::hello(
         &context.peers,
@@ -145,7 +155,8 @@ async fn probe_address(context: &ClusterContext, node: NodeId, address: &str) ->
     let reply = match call.await {
         Ok(reply) => reply,
         Err(error) => {
-            let failure = classify_failed_hello(&context.peers, address, error).await;
+            let failure =
+                classify_failed_hello_within(&context.peers, address, error, connect_timeout).await;
             return match failure.reachability {
                 Reachability::Connected => AddressProbe::Unresponsive,
                 Reachability::Refused => AddressProbe::Refused,
@@ -264,8 +275,8 @@ pub(crate) async fn find_duplicate(
     let elsewhere = !advertised.is_empty() && advertised != address;
     let accepted = boot_ids.get(caller);
     if boot_id.conflicts_with(accepted) || (elsewhere && accepted != boot_id) {
-        // A separate task finishes the probe even if the caller times out, so that its next hello
-        // can be answered at once.
+        // A separate task finishes the probe even if the caller disconnects, or else the node would
+        // count as being probed forever.
         let (context, node) = (context.clone(), caller);
         let verification = tokio::spawn(async move { verify_boot_id(&context, node).await });
         let unresponsive = match verification.await.unwrap_or(AddressProbe::Unresponsive) {

@@ -133,6 +133,27 @@ fn a_removal_does_not_rely_on_a_voter_that_has_just_stopped() {
 }
 
 #[test]
+fn a_drained_voter_of_three_is_not_removed_without_force() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let drained = cluster.wait_leader(&all);
+    let other = if drained == "n1" { "n2" } else { "n1" };
+    cluster.block_on(&drained, cluster.node(&drained).cluster().drain());
+    cluster.wait("the drained voter to be absent", |cluster| {
+        let mut members = cluster.status(other).members.into_iter();
+        members.find(|member| member.name == drained && !member.present)
+    });
+    let members = cluster.node(other).cluster().clone();
+    let refusal = cluster.wait("a response of the leader", |cluster| {
+        let result = cluster.block_on(other, members.remove_member(&drained, false));
+        Some(result.expect_err("a refusal")).filter(|refusal| !refusal.retryable)
+    });
+    assert!(refusal.reason.contains("two voters"), "{refusal:?}");
+}
+
+#[test]
 fn the_only_intact_copy_is_not_removed_without_force() {
     let all = ["n1", "n2"];
     let mut cluster = Cluster::new(&["n1"]);

@@ -1,5 +1,10 @@
 //! Tests of the checks that a node makes at every start. See design 12.5.
 
+use std::{
+    net::{SocketAddr, TcpListener, TcpStream},
+    time::Duration,
+};
+
 use trellis_harness::{Timers, nodes::Cluster};
 
 #[test]
@@ -156,6 +161,32 @@ fn a_duplicate_of_a_running_node_stops_without_an_election() {
     }
     cluster.put("n2", "another");
     cluster.wait_equal(&all);
+}
+
+/// Makes `address` drop connection attempts, as a routed network does for a machine that is gone.
+/// Linux does so while a listener's backlog is full.
+fn drop_packets_to(address: SocketAddr) -> (TcpListener, Vec<TcpStream>) {
+    let listener = TcpListener::bind(address).expect("a free address");
+    rustix::net::listen(&listener, 0).expect("a smaller backlog");
+    let connect = || TcpStream::connect_timeout(&address, Duration::from_millis(500)).ok();
+    let backlog = std::iter::from_fn(connect).collect();
+    (listener, backlog)
+}
+
+#[test]
+fn a_moved_node_rejoins_although_its_old_address_drops_packets() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    cluster.put("n1", "letter");
+    cluster.kill("n3");
+    let _silence = drop_packets_to(cluster.address("n3").parse().expect("an address"));
+    cluster.clone_host("n3", "moved");
+    cluster.start("moved");
+    cluster.wait_ready(&["moved"]);
+    cluster.put("moved", "another");
+    cluster.wait_equal(&["n1", "n2", "moved"]);
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub(super) fn run(command: ConfigCommand) -> Result<(), Failure> {
             if !skip_files {
                 check_files(&settings)?;
             }
-            for message in settings.unprotected_ports() {
+            for message in settings.notices() {
                 notice(&format!("warning: {message}"));
             }
             print(&format!(

@@ -189,11 +189,16 @@ fn open_listeners(
 fn listen_addresses(args: &ProxyArgs) -> Result<Vec<ListenAddress>, Failure> {
     let mut addresses = Vec::new();
     for text in &args.listen {
-        let parsed = parse_listen(text, 11300)
-            .ok()
-            .filter(|_| !text.starts_with("tls:"));
-        let reason = || format!("--listen is {text:?}; expected ADDR, ADDR:PORT or unix:PATH");
-        addresses.extend(parsed.ok_or_else(|| Failure::new(Exit::Usage, reason()))?);
+        let invalid = |exit, expected: &str| {
+            Failure::new(exit, format!("--listen is {text:?}; expected {expected}"))
+        };
+        match parse_listen(text, 11300) {
+            Ok(parsed) if !text.starts_with("tls:") => addresses.extend(parsed),
+            Err(error) if error.exit != Exit::Config && !text.starts_with("tls:") => {
+                return Err(invalid(error.exit, &error.expected));
+            }
+            _ => return Err(invalid(Exit::Usage, "ADDR, ADDR:PORT or unix:PATH")),
+        }
     }
     Ok(addresses)
 }

@@ -16,11 +16,13 @@ pub(crate) struct ConfigError {
     pub source: String,
     /// A description of the valid values, which follows the word "expected" in the message.
     pub expected: String,
+    /// [`Exit::Config`], unless the same value may work later.
+    pub exit: Exit,
 }
 
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
-        Self::new(Exit::Config, error.to_string())
+        Self::new(error.exit, error.to_string())
     }
 }
 
@@ -32,6 +34,7 @@ impl ConfigError {
             found: found.to_string(),
             source: String::new(),
             expected: expected.into(),
+            exit: Exit::Config,
         }
     }
 
@@ -49,6 +52,7 @@ impl fmt::Display for ConfigError {
             found,
             source,
             expected,
+            exit: _,
         } = self;
         write!(f, "configuration: {key} is {found}")?;
         if !source.is_empty() {

@@ -170,11 +170,10 @@ fn set_key(
 ) -> Result<(), ConfigError> {
     if !merged.contains_key(key) {
         let keys: Vec<&str> = merged.keys().map(String::as_str).collect();
+        let expected = format!("one of {}", keys.join(", "));
         return Err(ConfigError {
-            key: format!("\"{key}\""),
-            found: "not a setting".to_owned(),
             source: source.to_owned(),
-            expected: format!("one of {}", keys.join(", ")),
+            ..ConfigError::new(&format!("\"{key}\""), "not a setting", expected)
         });
     }
     let value = values::normalize(key, &value).map_err(|expected| ConfigError {
@@ -184,11 +183,10 @@ fn set_key(
     // Deserialize this key alone, so that an error can only concern this key.
     let single_key = Table::from_iter([(key.to_owned(), value.clone())]);
     if let Err(error) = single_key.try_into::<Config>() {
+        let expected = expected_for_key(key, &one_line(error.message()));
         return Err(ConfigError {
-            key: key.to_owned(),
-            found: value.to_string(),
             source: source.to_owned(),
-            expected: expected_for_key(key, &one_line(error.message())),
+            ..ConfigError::new(key, &value, expected)
         });
     }
     merged.insert(key.to_owned(), value);

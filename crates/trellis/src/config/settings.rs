@@ -3,6 +3,7 @@
 mod api;
 mod checks;
 mod outgoing;
+mod resolve;
 mod security;
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
@@ -16,12 +17,12 @@ use trellis_types::limits;
 
 use super::{Config, ConfigError, LoadedConfig};
 use crate::{args::ServeArgs, exit::Failure, memory};
-pub(crate) use checks::parse_listen;
 use checks::{
     check_distinct, check_filter, check_host_port, check_name, check_peer_address,
     check_peer_listen, check_seconds, check_user, host_name, in_range, min_node_lease_ms, quoted,
-    resolve_address,
 };
+pub(crate) use resolve::parse_listen;
+use resolve::resolve_address;
 
 pub(crate) use api::{AdfPortSettings, ApiPortSettings};
 pub(crate) use security::SecuritySettings;
@@ -106,6 +107,9 @@ pub(crate) struct Settings {
     /// Settings that are likely to cause failures later. `config check` rejects them. `serve` only
     /// logs them, because earlier releases accepted them and an upgraded node must still start.
     pub warnings: Vec<ConfigError>,
+    /// Says that peers are told another IP address than that of `peer_listen`. This is no error,
+    /// because a network may translate the address.
+    pub address_notice: Option<String>,
 }
 
 /// The smallest configurable memory budget. It covers a node's overhead and leaves a little for
@@ -137,9 +141,16 @@ impl Settings {
         }
     }
 
+    /// Returns what may be a mistake, but does not fail `config check`.
+    pub(crate) fn notices(&self) -> Vec<String> {
+        let mut notices = self.unprotected_ports();
+        notices.extend(self.address_notice.clone());
+        notices
+    }
+
     /// Describes each port on which other machines can reach the queues without any check, although
     /// the HTTP API requires tokens. This is no error, because a firewall may protect the port.
-    pub(crate) fn unprotected_ports(&self) -> Vec<String> {
+    fn unprotected_ports(&self) -> Vec<String> {
         let has_tokens =
             (self.api.as_ref()).is_some_and(|api| api.token_policy != TokenPolicy::Nobody);
         if !has_tokens || !self.security.listen_allow.is_open() || self.security.restricts_clients()
@@ -263,6 +274,10 @@ impl Settings {
             .chain(&join);
         check_peer_address(&peer_address, others.clone())?;
         warnings.extend(check_peer_listen(peer_listen, &peer_address, others).err());
+        let mut address_notice = None;
+        if config.peer_address.is_empty() {
+            address_notice = checks::describe_other_address(peer_listen, &peer_address);
+        }
         if initial_members.is_empty() && join.is_empty() {
             initial_members.insert(name.clone(), peer_address.clone());
         }
@@ -435,11 +450,12 @@ impl Settings {
             log: config.log.clone(),
             log_json,
             warnings,
+            address_notice,
         })
     }
 }
 
-/// Loads and validates the configuration. The first error is returned as `Exit::Config`.
+/// Loads and validates the configuration. Only the first error is returned.
 pub(crate) fn load_settings(args: &ServeArgs) -> Result<(LoadedConfig, Settings), Failure> {
     let loaded = super::load(args)?;
     let settings = Settings::check(&loaded)?;

@@ -59,7 +59,7 @@ impl PidFile {
         let path = settings.data_dir.join("pid");
         fs::write(&path, format!("{}\n", std::process::id())).map_err(|error| {
             Failure::new(
-                Exit::DataDir,
+                super::storage::data_dir_exit(&error),
                 format!("cannot write {}: {error}", path.display()),
             )
         })?;

@@ -13,6 +13,8 @@ use std::{
     time::Duration,
 };
 
+use trellis_consensus::IoCause;
+
 use crate::{
     exit::{Exit, Failure},
     telemetry,
@@ -37,7 +39,10 @@ pub(super) fn install_failure_hooks() {
         begin_failure(Exit::Disk, FAILURE_EXIT_TIMEOUT);
         exit_with(
             Exit::Disk,
-            format_args!("{reason}; the node is stopping immediately because its disk failed"),
+            format_args!(
+                "{reason}; the node is stopping immediately because {}",
+                IoCause::of(reason).explanation()
+            ),
         );
     });
     let timeout = match std::env::var_os("RUST_BACKTRACE") {

@@ -4,6 +4,7 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use trellis_consensus::IoCause;
 use trellis_consensus::Membership;
 use trellis_node::cluster::{Disk, DiskSpace, Identity, IdentityChange, IdentityRecord};
 use trellis_node::cluster::{ScrubOutcome, ScrubRecord};
@@ -158,15 +159,22 @@ impl Disk for Volume {
     }
 }
 
+/// Returns the exit code for an I/O error in the data directory. A supervisor does not restart a
+/// node after [`Exit::DataDir`], so an error that may pass gets another code.
+pub(super) fn data_dir_exit(error: &io::Error) -> Exit {
+    match IoCause::of(&error.to_string()) {
+        _ if error.kind() == io::ErrorKind::StorageFull => Exit::Disk,
+        IoCause::NoSpace | IoCause::Device => Exit::Disk,
+        IoCause::NoResources => Exit::System,
+        IoCause::Refused | IoCause::Unknown => Exit::DataDir,
+    }
+}
+
 /// Converts an error in opening the data directory to an exit code and a message with advice.
 pub(crate) fn open_failure(error: OpenError) -> Failure {
-    let is_full = matches!(&error, OpenError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull);
     let exit = match &error {
-        // Unlike `Exit::DataDir`, this code is not permanent: a later start may find free space.
-        _ if is_full => Exit::Disk,
-        OpenError::InUse { .. } | OpenError::OtherUser { .. } | OpenError::Io { .. } => {
-            Exit::DataDir
-        }
+        OpenError::Io { source, .. } => data_dir_exit(source),
+        OpenError::InUse { .. } | OpenError::OtherUser { .. } => Exit::DataDir,
         OpenError::NewerFormat { .. }
         | OpenError::OlderFormat { .. }
         | OpenError::NoFormat { .. }
@@ -203,7 +211,7 @@ pub(crate) fn open_failure(error: OpenError) -> Failure {
             );
         }
     }
-    if is_full {
+    if matches!(&error, OpenError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull) {
         message.push_str("; free some disk space and restart this node");
     }
     if let OpenError::Io { source, .. } = &error

@@ -543,3 +543,27 @@ fn the_exit_reason_is_json_if_the_log_is() {
     let message = json_exit_reason(misconfigured);
     assert!(message.contains("linearizable or local"), "{message}");
 }
+
+/// systemd names its stream in a variable, which other processes inherit.
+#[test]
+fn only_the_journal_gets_the_priorities_of_lines() {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let dir = temporary_dir().expect("a directory");
+    std::fs::write(dir.path().join("foreign"), "").expect("a file");
+    for is_journal in [true, false] {
+        let log = tempfile::NamedTempFile::new().expect("a file");
+        let file = log.as_file().metadata().expect("a file");
+        let inode = if is_journal { file.ino() } else { 1 };
+        serve_command(dir.path(), free_base_port().expect("a port"))
+            .args(["--set", "node_lease_ms=1000"])
+            .env("JOURNAL_STREAM", format!("{}:{inode}", file.dev()))
+            .stderr(log.reopen().expect("a file"))
+            .status()
+            .expect("the binary runs");
+        let text = std::fs::read_to_string(log.path()).expect("a file");
+        let has_line = |start| text.lines().any(|line| line.starts_with(start));
+        assert_eq!(has_line("<4>"), is_journal, "{text}");
+        assert_eq!(has_line("<3>trellis: "), is_journal, "{text}");
+    }
+}

@@ -39,7 +39,7 @@ groups:
           runbook_url: docs/runbooks/TrellisSplitBrain.md
       - alert: TrellisNoTolerance
         # The tolerance comes from the nodes that have a leader. If none of them exports it, a leader of an earlier release counts
-        # its reachable peers. Otherwise it is unknown (-1). A single voter is exempt, unless it awaits others after a restore.
+        # its reachable peers. Otherwise it is unknown (-1). A single voter is exempt, unless it awaits others.
         expr: |
           (
             max by (namespace, job) (trellis_failure_tolerance and trellis_raft_has_leader == 1)

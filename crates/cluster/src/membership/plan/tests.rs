@@ -18,7 +18,9 @@ fn three_voters() -> ClusterView {
         .map(|id| (NodeId(id), member(id, &format!("n{id}"))))
         .into();
     let member_view = MemberView {
-        live: true,
+        serves: true,
+        stores: true,
+        reports: true,
         runs: false,
         acknowledges: true,
         has_open_incarnation: true,
@@ -71,13 +73,22 @@ impl ClusterView {
 
     fn with_dead(self, id: u64) -> Self {
         self.with_view(id, |member_view| {
-            (
-                member_view.live,
-                member_view.acknowledges,
-                member_view.has_open_incarnation,
-            ) = (false, false, false)
+            fall_silent(member_view);
+            member_view.acknowledges = false;
+            member_view.has_open_incarnation = false;
         })
     }
+}
+
+fn fall_silent(member_view: &mut MemberView) {
+    member_view.serves = false;
+    member_view.stores = false;
+    member_view.reports = false;
+}
+
+fn drain(member_view: &mut MemberView) {
+    member_view.serves = false;
+    member_view.has_open_incarnation = false;
 }
 
 fn assert_idle(cluster_view: &ClusterView, needle: &str) {
@@ -129,7 +140,7 @@ fn a_learner_replaces_the_dead_voter_with_its_name() {
 #[test]
 fn a_voter_is_replaced_only_after_its_incarnation_has_ended() {
     let cluster_view = three_voters()
-        .with_view(3, |member_view| member_view.live = false)
+        .with_view(3, fall_silent)
         .with_learner(9, "n3");
     assert_idle(&cluster_view, "sessions of node 0000000000000003 to expire");
 }
@@ -138,7 +149,7 @@ fn a_voter_is_replaced_only_after_its_incarnation_has_ended() {
 fn a_voter_is_replaced_only_while_the_other_voters_are_live() {
     let cluster_view = three_voters()
         .with_dead(3)
-        .with_view(2, |member_view| member_view.live = false)
+        .with_view(2, fall_silent)
         .with_learner(9, "n3");
     assert_idle(&cluster_view, "waiting for n2");
 }
@@ -192,7 +203,7 @@ fn two_dead_voters_of_five_are_replaced_one_after_the_other() {
     let (dead, new) = (NodeId(4), NodeId(8));
     assert_eq!(next_step(&both), MembershipStep::Replace { dead, new });
     // An unreachable voter without a replacement blocks the replacement of other voters.
-    let unreachable = both.with_view(2, |member_view| member_view.live = false);
+    let unreachable = both.with_view(2, fall_silent);
     assert_idle(&unreachable, "waiting for n2");
 }
 
@@ -216,7 +227,7 @@ fn a_learner_is_promoted_only_after_catching_up() {
     assert_idle(&unacknowledged, "not acknowledged anything");
     let unreachable = three_voters()
         .with_learner(4, "n4")
-        .with_view(4, |member_view| member_view.live = false);
+        .with_view(4, fall_silent);
     assert_idle(&unreachable, "is unreachable");
     let copying = unreachable.with_view(4, |member_view| member_view.runs = true);
     assert_idle(&copying, "its copy of the state");
@@ -392,6 +403,31 @@ fn a_removal_must_leave_a_reachable_majority() {
     alone.membership.voters = vec![[NodeId(1)].into()];
     let last = alone.check_remove(&member(1, "n1"), true);
     assert_eq!(last, Err(MembershipError::LastVoter("n1".into())));
+}
+
+#[test]
+fn a_drained_voter_still_votes_unless_it_is_quarantined_or_behind() {
+    let n3 = member(3, "n3");
+    let drained = || three_voters().with_view(3, drain);
+    let refusal = Err(MembershipError::NoFaultTolerance("n3".into()));
+    assert_eq!(drained().check_remove(&n3, false), refusal);
+    let after_an_election = drained().with_view(3, |member_view| {
+        member_view.lag = None;
+        member_view.sync_delay = None;
+    });
+    assert_eq!(after_an_election.check_remove(&n3, false), refusal);
+    let quarantined = drained().with_view(3, |member_view| member_view.quarantined = true);
+    assert_eq!(quarantined.check_remove(&n3, false), Ok(()));
+    let behind = drained().with_view(3, fall_behind);
+    assert_eq!(behind.check_remove(&n3, false), Ok(()));
+
+    let beside_a_dead_voter = drained().with_dead(2);
+    assert_eq!(
+        beside_a_dead_voter.check_remove(&member(2, "n2"), false),
+        Ok(())
+    );
+    let joining = drained().with_learner(4, "n4");
+    assert_eq!(next_step(&joining), MembershipStep::Promote(NodeId(4)));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use super::reader::{OwnedRecord, RecordOffset, SegmentReader};
 use super::record::LogRecord;
 use super::recovery::{self, LogLayout};
 use super::sector::{self, PAYLOAD_BYTES, SECTOR_BYTES};
-use super::segment::{AlignedBuffer, Segment, SegmentFiles};
+use super::segment::{self, AlignedBuffer, Segment, SegmentFiles};
 use crate::codec;
 use crate::data_dir::sync_dir;
 use crate::free_space::free_space;
@@ -417,7 +417,7 @@ fn encoded_size(records: &[LogRecord<'_>]) -> io::Result<(usize, u32)> {
 /// Writes `content` at `first_sector`, and syncs it if `sync` is set. Returns the number of syncs,
 /// 0 or 1.
 fn write_sectors(file: &File, first_sector: u32, content: &[u8], sync: bool) -> io::Result<u64> {
-    file.write_all_at(content, u64::from(first_sector) * SECTOR_BYTES as u64)?;
+    segment::write_at(file, content, u64::from(first_sector) * SECTOR_BYTES as u64)?;
     if !sync {
         return Ok(0);
     }

@@ -185,6 +185,26 @@ impl AlignedBuffer {
     }
 }
 
+/// Writes to a file of [`Segment::open_for_writing`], and gives up `O_DIRECT` if the write is
+/// refused. A read cannot predict that, because Linux does not check the alignment of a read from a
+/// hole, which a sparse copy of a spare segment consists of.
+pub(super) fn write_at(file: &File, content: &[u8], offset: u64) -> io::Result<()> {
+    match file.write_all_at(content, offset) {
+        Err(error) if is_direct_write_refused(&error) => {
+            fcntl_setfl(file, OFlags::empty())?;
+            file.write_all_at(content, offset)
+        }
+        result => result,
+    }
+}
+
+fn is_direct_write_refused(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported
+    )
+}
+
 /// Switches the empty `file` to `O_DIRECT`, which takes much less CPU time, if the file system
 /// supports that for single sectors. Returns the size of the writes that should fill the file.
 ///
@@ -194,10 +214,9 @@ fn prepare_zero_fill(file: &File) -> io::Result<usize> {
     if fcntl_setfl(file, OFlags::DIRECT).is_err() {
         return Ok(ZERO_FILL_BUFFERED_BYTES);
     }
-    let refusals = [io::ErrorKind::InvalidInput, io::ErrorKind::Unsupported];
     match file.write_all_at(AlignedBuffer::new(SECTOR_BYTES).as_mut_slice(), 0) {
         Ok(()) => Ok(ZERO_FILL_DIRECT_BYTES),
-        Err(error) if refusals.contains(&error.kind()) => {
+        Err(error) if is_direct_write_refused(&error) => {
             fcntl_setfl(file, OFlags::empty())?;
             Ok(ZERO_FILL_BUFFERED_BYTES)
         }
@@ -252,6 +271,16 @@ mod tests {
             assert_eq!(buffer.as_mut_slice().as_ptr().addr() % 4096, 0);
             assert_eq!(buffer.as_mut_slice().len(), buffer.size());
         }
+    }
+
+    /// Every disk refuses this direct write, as one with 4,096-byte sectors refuses 512 bytes.
+    #[test]
+    fn a_refused_direct_write_goes_through_the_page_cache() {
+        let dir = tempfile::tempdir().unwrap();
+        let segment = create(dir.path(), 4 * SECTOR_BYTES);
+        let file = segment.open_for_writing().unwrap();
+        write_at(&file, b"abc", 1).unwrap();
+        assert_eq!(&fs::read(&segment.path).unwrap()[..5], b"\0abc\0");
     }
 
     #[test]

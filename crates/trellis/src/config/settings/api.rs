@@ -8,7 +8,10 @@ use trellis_service::TokenPolicy;
 use trellis_sqs::SqsSettings;
 use trellis_types::{Seconds, limits};
 
-use super::checks::{in_range, overlaps, quoted, resolve_address};
+use super::{
+    checks::{in_range, overlaps, quoted},
+    resolve::resolve_address,
+};
 use crate::config::{Config, ConfigError, DEFAULT_API_LISTEN};
 
 /// The validated settings of the HTTP API.

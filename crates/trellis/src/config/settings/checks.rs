@@ -3,7 +3,6 @@
 
 use std::{
     net::{SocketAddr, ToSocketAddrs as _},
-    path::PathBuf,
     time::Duration,
 };
 
@@ -206,6 +205,19 @@ pub(super) fn check_peer_listen<'a>(
     }
 }
 
+/// Returns a notice if this node's entry in `initial_members` has another IP address than
+/// `peer_listen`, as after the machine has got a new one.
+pub(super) fn describe_other_address(peer_listen: SocketAddr, entry: &str) -> Option<String> {
+    let own = peer_listen.ip();
+    let advertised = entry.parse::<SocketAddr>().ok()?.ip();
+    (own != advertised && !own.is_unspecified() && !own.is_loopback()).then(|| {
+        format!(
+            "this node listens for peers on {peer_listen}, but tells them {entry}, its entry in initial_members; set \
+             peer_address to the address that they must use"
+        )
+    })
+}
+
 /// Returns the shortest node lease with which the surviving nodes keep their clients when the
 /// leader fails. All values are in milliseconds.
 ///
@@ -215,65 +227,4 @@ pub(super) fn min_node_lease_ms(heartbeat: u64, election_max: u64) -> u64 {
     let leaderless_ms = election_max * 2 + heartbeat * 2 + 200;
     // A node disconnects its clients after 0.8 of the lease without a leader (design 7.6).
     leaderless_ms * 5 / 4
-}
-
-/// Parses an `ADDR:PORT` to bind. A host name is resolved, and its first address is used.
-pub(super) fn resolve_address(key: &str, text: &str) -> Result<SocketAddr, ConfigError> {
-    text.to_socket_addrs()
-        .ok()
-        .and_then(|mut resolved| resolved.next())
-        .ok_or_else(|| {
-            ConfigError::new(
-                key,
-                quoted(text),
-                match key {
-                    "admin_listen" => "ADDR:PORT, for example 127.0.0.1:11302",
-                    "api_listen" => "off, or ADDR:PORT, for example 127.0.0.1:11303",
-                    _ => "ADDR:PORT, for example 10.0.0.1:11301 or [::]:11301",
-                },
-            )
-        })
-}
-
-/// Parses one entry of `listen`: beanstalkd's `ADDR` or `unix:PATH`, or `ADDR:PORT` or
-/// `tls:ADDR:PORT`. A host name yields a listener for each of its addresses.
-pub(crate) fn parse_listen(text: &str, port: u16) -> Result<Vec<ListenAddress>, ConfigError> {
-    if let Some(address) = text.strip_prefix("tls:") {
-        // A TLS listener needs an explicit port, because the default one is for plaintext clients.
-        let resolved = address
-            .to_socket_addrs()
-            .map(|resolved| resolved.map(ListenAddress::Tls).collect::<Vec<_>>());
-        let resolved = resolved.ok().filter(|resolved| !resolved.is_empty());
-        let expected = "tls:ADDR:PORT, for example tls:0.0.0.0:11304";
-        return resolved.ok_or_else(|| ConfigError::new("listen", quoted(text), expected));
-    }
-    if let Some(path) = text.strip_prefix("unix:") {
-        // The path in the kernel's `sockaddr_un` holds 107 bytes and a NUL.
-        return if (1..=107).contains(&path.len()) {
-            Ok(vec![ListenAddress::Unix(PathBuf::from(path))])
-        } else {
-            Err(ConfigError::new(
-                "listen",
-                quoted(text),
-                "unix:PATH with a path of 1 to 107 bytes",
-            ))
-        };
-    }
-    if let Ok(ip) = text.parse() {
-        return Ok(vec![ListenAddress::Tcp(SocketAddr::new(ip, port))]);
-    }
-    let resolved = match text.rsplit_once(':') {
-        Some(_) => text.to_socket_addrs(),
-        // The resolver would take a port without an address for an IPv4 address.
-        None if matches!(text.parse::<u16>(), Ok(1..)) => Ok(Vec::new().into_iter()),
-        None => (text, port).to_socket_addrs(),
-    };
-    match resolved.map(|addresses| addresses.map(ListenAddress::Tcp).collect::<Vec<_>>()) {
-        Ok(addresses) if !addresses.is_empty() => Ok(addresses),
-        _ => Err(ConfigError::new(
-            "listen",
-            quoted(text),
-            "ADDR, ADDR:PORT, tls:ADDR:PORT or unix:PATH",
-        )),
-    }
 }

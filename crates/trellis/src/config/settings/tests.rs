@@ -239,6 +239,24 @@ fn a_loopback_peer_listener_with_remote_members_causes_a_warning() {
 }
 
 #[test]
+fn a_new_peer_listen_without_peer_address_is_pointed_out() {
+    for (peer_listen, peer_address, is_noticed) in [
+        ("10.0.0.33:11301", "", true),
+        ("10.0.0.33:11301", "10.0.0.1:11301", false),
+        ("10.0.0.1:11301", "", false),
+        ("0.0.0.0:11301", "", false),
+    ] {
+        let settings = check(|config| {
+            config.initial_members = vec!["trellis-0=10.0.0.1:11301".to_owned()];
+            config.peer_listen = peer_listen.to_owned();
+            config.peer_address = peer_address.to_owned();
+        });
+        let notices = settings.expect("valid settings").notices().concat();
+        assert_eq!(notices.contains("peer_address"), is_noticed, "{notices}");
+    }
+}
+
+#[test]
 fn the_example_for_admin_listen_is_a_loopback_address() {
     let result = check(|config| config.admin_listen = "127.0.0.1;11302".into());
     let result = result.expect_err("an invalid address");

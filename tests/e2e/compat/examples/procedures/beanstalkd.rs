@@ -86,6 +86,7 @@ fn the_way_back_follows_a_short_stop() {
         old.run(switch.script());
         assert!(has_all_arrived(&old, check.script()));
         old.run("! systemctl is-active beanstalkd");
+        old.run_refused("systemctl start beanstalkd", "masked");
         assert_eq!(count_jobs(&old, "127.0.0.1"), jobs.count());
         jobs.take_once(first);
 
@@ -199,6 +200,7 @@ fn a_binlog_keeps_the_ids_there_and_back() {
         first.wait_for_voters(3);
         assert_eq!(count_jobs(&old, "trellis-0"), jobs.count());
         run(&old, "take-over-the-address");
+        old.run_refused("systemctl start beanstalkd", "masked");
         assert_eq!(count_jobs(&old, "127.0.0.1"), jobs.count());
         jobs.assert_kept(first);
 

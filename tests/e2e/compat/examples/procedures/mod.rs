@@ -15,6 +15,7 @@ mod procedure;
 mod relay;
 mod retries;
 mod shards;
+mod trials;
 
 use super::in_namespace_with;
 
