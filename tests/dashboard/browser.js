@@ -25,6 +25,29 @@ exports.open = () =>
     ],
   });
 
+/**
+ * Hides the queues of other tests, which share the cluster, from all lists and their totals of failures.
+ * @param {import('playwright-core').Page} page
+ * @param {string} prefix
+ */
+exports.showOnlyQueues = (page, prefix) =>
+  page.route(/\/v1\/queues\?/, async (route) => {
+    const url = new URL(route.request().url());
+    url.searchParams.set('prefix', prefix);
+    try {
+      const json = await (await route.fetch({ url: url.href })).json();
+      for (const field of ['buried', 'ready_dead_letters', 'failed_jobs', 'expired_failed_jobs'])
+        json.totals[field] = json.queues.reduce(
+          (/** @type {number} */ sum, /** @type {any} */ queue) => sum + (queue[field] ?? 0),
+          0,
+        );
+      await route.fulfill({ json });
+    } catch {
+      // The page polls, so a request can outlast its test.
+      await route.abort().catch(() => {});
+    }
+  });
+
 /** Expands all groups of a queue's settings. @param {import('playwright-core').Page} page */
 exports.expandSettings = async (page) => {
   await page.locator('.settings').waitFor();

@@ -10,7 +10,9 @@ const { after, before, beforeEach, test } = require('node:test');
 const { api, put, sendCommands } = require('./clients.js');
 const { expandSettings, open } = require('./browser.js');
 const { failedJobTests } = require('./failed_jobs.js');
+const { failedPageTests } = require('./failed_page.js');
 const { nameTests } = require('./names.js');
+const { oddInputTests } = require('./odd_input.js');
 const { onCallTests } = require('./on_call.js');
 const { overviewTests } = require('./overview.js');
 const { sessionTests } = require('./sessions.js');
@@ -747,6 +749,8 @@ nameTests(browserTest, nodes, beanstalkd);
 failedJobTests(browserTest, nodes, beanstalkd);
 overviewTests(browserTest, nodes, beanstalkd);
 sessionTests(browserTest, nodes);
+failedPageTests(browserTest, nodes, beanstalkd);
+oddInputTests(browserTest, nodes, beanstalkd);
 
 browserTest('a token is requested, survives a reload, and determines which buttons are shown', async () => {
   await callApi('PUT', '/queues/guarded', {});

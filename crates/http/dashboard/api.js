@@ -51,6 +51,9 @@ export function problemOf(error) {
   return new Problem({ code: 'page', title, detail: error instanceof Error ? `${error.name}: ${error.message}` : '' });
 }
 
+/** Browsers resolve these names in a URL as directories, even if they are encoded. @param {string} name */
+export const isDotName = (name) => name === '.' || name === '..';
+
 /**
  * Builds an API path, URL-encoding each interpolated value.
  * @param {TemplateStringsArray} texts
@@ -59,7 +62,7 @@ export function problemOf(error) {
 export function at(texts, ...parts) {
   return texts.reduce((path, text, i) => {
     const part = parts[i - 1] ?? '';
-    if (part === '.' || part === '..') {
+    if (isDotName(part)) {
       const title = `Browsers cannot request the name “${part}”`;
       throw new Problem({ code: 'name', title, detail: 'Use the trellis command or a beanstalkd client.' });
     }

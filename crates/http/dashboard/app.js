@@ -5,7 +5,7 @@ import './focus.js';
 import { live, useLive } from './live.js';
 import { clusterName, otherNodes } from './nodes.js';
 import { Act, Fault, Field, ManualLink, notice, notify, withCode } from './parts.js';
-import { Losses, loadActivity } from './pages/activity.js';
+import { Losses, hasFailures, loadActivity } from './pages/activity.js';
 import { clusterConcerns } from './pages/health.js';
 import { OverviewPage } from './pages/overview.js';
 import { route, to } from './route.js';
@@ -211,7 +211,7 @@ function App() {
   /** @type {Record<string, boolean>} */
   const needsAttention = {
     cluster: clusterConcerns(data).length > 0,
-    failed: Boolean(activity?.trend?.totals.failed_jobs),
+    failed: hasFailures(activity?.trend),
   };
   const link = (/** @type {string} */ page, /** @type {string} */ text) =>
     html`<a href=${to([page])} aria-current=${at === page ? 'page' : undefined}

@@ -69,8 +69,8 @@
  * @property {string} [arguments_summary] Its arguments in one line.
  * @property {string} [queue] Present in lists that span queues.
  * @property {State} [state] Omitted for a finished message.
- * @property {string} [body] The JSON text, exactly as it was sent.
- * @property {string} [body_base64] Present if the body is not JSON.
+ * @property {string} [body] The JSON text, exactly as it was sent unless `body_base64` is present.
+ * @property {string} [body_base64] The exact bytes, if `body` is absent or has been altered.
  * @property {number} body_bytes
  * @property {number} attempt
  * @property {number} failures
@@ -162,6 +162,7 @@
  * @property {string} [at]
  * @property {string} queue
  * @property {string} body The JSON text.
+ * @property {string} [body_base64] The exact JSON text, if `body` has been altered.
  * @property {number} priority
  * @property {'once' | 'skip'} missed
  * @property {boolean} paused

@@ -5,6 +5,7 @@ import { failedAttemptsLastHour } from '../outcomes.js';
 import { to } from '../route.js';
 import { count } from '../text.js';
 import { html } from '../ui.js';
+import { totalDeadLetters } from './status.js';
 
 /** @typedef {import('../types.js').Queues} Queues */
 /** @typedef {import('../types.js').Series} Series */
@@ -43,6 +44,13 @@ async function listByFailedJobs(totals, signal) {
   const { queues } = /** @type {Queues} */ (await request('GET', '/queues?sort=failed_jobs&limit=20', { signal }));
   return queues.filter((queue) => queue.failed_jobs);
 }
+
+/**
+ * Whether the Failed page has jobs to retry. The totals omit dead letters that are delayed or running.
+ * @param {Queues} [list]
+ */
+export const hasFailures = (list) =>
+  Boolean(list && (list.totals.failed_jobs || totalDeadLetters(list.totals) || list.queues.some(({ dead }) => dead)));
 
 /** @param {Series | undefined} series @param {'sent' | 'dropped' | 'expired'} part */
 export const sum = (series, part) => (series?.steps ?? []).reduce((total, step) => total + step[part], 0);

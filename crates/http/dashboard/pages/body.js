@@ -1,6 +1,6 @@
 // A message body as JSON, text or bytes.
 
-import { read, readable } from '../json.js';
+import { read, readable, spread } from '../json.js';
 import { Copy } from '../parts.js';
 import { useShowMore } from '../some.js';
 import { bytes, cut } from '../text.js';
@@ -15,10 +15,25 @@ import { html, useState } from '../ui.js';
  */
 export function preview(message) {
   if (message.arguments_summary !== undefined) return message.arguments_summary;
-  const { body, body_base64: base64 } = message;
-  const text = body === undefined ? (base64 === undefined ? undefined : asText(decode(base64))) : readable(body);
-  return text === undefined ? undefined : cut(text, 200);
+  const text = exactText(message);
+  return text === undefined ? undefined : cut(message.body === undefined ? text : readable(text), 200);
 }
+
+/** @typedef {Pick<Message, 'body' | 'body_base64'>} HasBody A message or a schedule. */
+
+/**
+ * Returns the body as it was sent. Undefined if it is binary or absent. If both fields are present, `body`
+ * is only a substitute: it has `\ufffd` for half a surrogate pair, or is `null` for very deep JSON.
+ * @param {HasBody} source
+ */
+export const exactText = ({ body, body_base64: base64 }) => (base64 === undefined ? body : asText(decode(base64)));
+
+/**
+ * Returns a JSON body for a form. One in base64 is not indented, because it may be thousands of levels deep.
+ * @param {HasBody} [source]
+ */
+export const editableText = (source = {}) =>
+  source.body && source.body_base64 === undefined ? spread(source.body) : (exactText(source) ?? '');
 
 /** @param {string} base64 */
 const decode = (base64) => Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
@@ -29,7 +44,7 @@ const decode = (base64) => Uint8Array.from(atob(base64), (char) => char.charCode
  */
 function asText(raw) {
   try {
-    return new TextDecoder('utf-8', { fatal: true }).decode(raw);
+    return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(raw);
   } catch {
     return undefined;
   }
@@ -39,7 +54,7 @@ function asText(raw) {
 export function Body({ message }) {
   const { body, body_base64: base64 } = message;
   const raw = base64 === undefined ? new TextEncoder().encode(body) : decode(base64);
-  const text = body ?? asText(raw);
+  const text = exactText(message);
   const views = [...(body === undefined ? [] : ['JSON']), ...(text === undefined ? [] : ['Text']), 'Bytes'];
   const [wanted, setWanted] = useState(views[0]);
   const view = views.includes(wanted) ? wanted : views[0];
@@ -52,7 +67,7 @@ export function Body({ message }) {
         ${text !== undefined && html`<${Copy} text=${text} />`}
       </span>
     </div>
-    ${view === 'JSON' && body !== undefined && html`<${Json} text=${body} />`}
+    ${view === 'JSON' && html`<${Json} text=${text} />`}
     ${view === 'Text' && html`<pre class="body">${text}</pre>`}
     ${view === 'Bytes' && html`<${Bytes} raw=${raw} />`}
   </section>`;

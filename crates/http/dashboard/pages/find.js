@@ -9,7 +9,7 @@ import { count } from '../text.js';
 import { html } from '../ui.js';
 import { FindForm, QueueTable } from './queue_table.js';
 import { loadQueues } from './queues.js';
-import { useSearch } from './scan.js';
+import { SkippedQueues, useSearch } from './scan.js';
 import { Results } from './search.js';
 
 /** @typedef {import('../types.js').Cluster} Cluster */
@@ -100,11 +100,12 @@ function IdMatch({ id, cluster }) {
 
 /** @param {{title: string, query: Record<string, string>, cluster?: Cluster}} props */
 function MessageMatches({ title, query, cluster }) {
-  const { found, silent, problem, isRunning } = useSearch('', new URLSearchParams(query));
+  const { found, silent, skipped, problem, isRunning } = useSearch('', new URLSearchParams(query));
   const [messages, more] = useShowMore(found?.messages ?? [], SHOWN);
   return html`<${Section} title=${title} matches=${isRunning ? undefined : found?.messages.length}
     isPartial=${!isRunning && Boolean(found?.next)} href=${to(['search'], query)} problem=${problem}>
     <${Missing} shards=${silent} />
+    <${SkippedQueues} names=${skipped} />
     ${messages.length > 0 && html`<${Results} name="" messages=${messages} cluster=${cluster} />`}${more}
   <//>`;
 }

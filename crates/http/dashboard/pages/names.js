@@ -1,6 +1,6 @@
 // The jobs of some queues, grouped by their class or task.
 
-import { request, at, now, problemOf } from '../api.js';
+import { request, at, isDotName, now, problemOf } from '../api.js';
 import { brief } from '../errors.js';
 import { useLive } from '../live.js';
 import { failedAttemptsOfName } from '../outcomes.js';
@@ -11,7 +11,7 @@ import { DASH, count, millis, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
 import { Change } from './change.js';
 import { Resolve } from './resolve.js';
-import { listQueues } from './scan.js';
+import { SkippedQueues, listQueues } from './scan.js';
 
 /** @typedef {import('../types.js').JobNames} Names */
 /** @typedef {import('../types.js').JobName & {queue: string, scan: Names}} Row */
@@ -63,7 +63,7 @@ async function load(some, signal) {
   const queues = wanted.slice(0, QUEUES_MAX);
   /** @type {Row[]} */
   const rows = [];
-  for (const queue of queues) {
+  for (const queue of queues.filter((name) => !isDotName(name))) {
     try {
       const scan = /** @type {Names} */ (await request('GET', at`/queues/${queue}/names`, { signal }));
       const hasNames = scan.names.some(({ name }) => name !== NO_NAME);
@@ -73,7 +73,7 @@ async function load(some, signal) {
       if (problemOf(error).status !== 404) throw error;
     }
   }
-  return { rows, at: now(), scanned: queues.length, coversAll: !some && wanted.length === queues.length };
+  return { rows, queues, at: now(), scanned: queues.length, coversAll: !some && wanted.length === queues.length };
 }
 
 /** Recent failures come first, because old ones do not explain a queue's status. @param {Row[]} rows */
@@ -115,6 +115,7 @@ export function JobNames({ queues, total = 1, setFailedNames }) {
         ${isPartial && !wantsAll && html`<button type="button" class="small" onClick=${() => setWantsAll(true)}>Scan all queues</button>`}
         ${wantsAll && html`<button type="button" class="small" disabled=${!data} onClick=${again}>${data ? 'Scan again' : 'Scanning…'}</button>`}
       </div>
+      <${SkippedQueues} names=${data?.queues} />
       ${rows.length > 0 && html`<${Table} all=${rows} showsQueue=${total > 1} open=${setDialog} close=${close} />`}
       ${data?.rows.length === 0 && html`<p class="quiet">No job in these queues has a name.</p>`}
     </section>`

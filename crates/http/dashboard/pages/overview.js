@@ -11,7 +11,7 @@ import { loadTrend, sum } from './activity.js';
 import { Throughput } from './chart.js';
 import { clusterConcerns, useScheduleConcerns } from './health.js';
 import { ByName, FindForm, QueueTable } from './queue_table.js';
-import { Attention, backlog, showsFailedJobs, useAttention } from './status.js';
+import { Attention, backlog, showsFailedJobs, totalDeadLetters, useAttention } from './status.js';
 
 /** @typedef {import('../types.js').Cluster} Cluster */
 /** @typedef {import('../types.js').Queues} Queues */
@@ -119,7 +119,7 @@ function Verdict({ list, hasFailed, cluster }) {
 /** @param {{totals: import('../types.js').Totals, trend?: Queues, mayHaveFailedJobs: boolean, hasOnlyTubes: boolean, mayHaveTubes: boolean}} props */
 function Tiles({ totals, trend, mayHaveFailedJobs, hasOnlyTubes, mayHaveTubes }) {
   const { failed_jobs: failed, expired_failed_jobs: expired } = totals;
-  const dead = totals.buried + (totals.ready_dead_letters ?? 0);
+  const dead = totalDeadLetters(totals);
   const isSentKnown = trend?.series && !trend.silent_groups;
   const sent = isSentKnown ? `${count(sum(trend.series, 'sent'))}${mayHaveTubes ? '+' : ''}` : DASH;
   return html`<ul class="tiles totals">
@@ -128,7 +128,7 @@ function Tiles({ totals, trend, mayHaveFailedJobs, hasOnlyTubes, mayHaveTubes })
     ${!hasOnlyTubes && html`<${Tile} label="dispatched in the last hour" value=${sent} hint="A + means that jobs sent to plain tubes are not counted" />`}
     ${(mayHaveFailedJobs || Boolean(failed)) && html`<${Tile} label="failed jobs" value=${count(failed)} href=${to(['failed'])} tone=${failed ? 'bad' : ''} hint="Given up by their framework, and not yet retried or dismissed. Only queues with history count them." />`}
     ${Boolean(expired) && html`<${Tile} label="expired failed jobs" value=${count(expired)} href=${to(['failed'])} />`}
-    ${dead > 0 && html`<${Tile} label="dead letters now" value=${count(dead)} href=${to(['search'], { state: 'dead' })} tone="warn" hint="Buried, or in a dead-letter queue" />`}
+    ${dead > 0 && html`<${Tile} label="dead letters now" value=${count(dead)} href=${to(['failed'])} tone="warn" hint="Buried, or in a dead-letter queue" />`}
   </ul>`;
 }
 

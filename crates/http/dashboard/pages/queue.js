@@ -53,7 +53,7 @@ export function QueuePage({ name, rest, cluster }) {
   return html`<p class="way"><a href=${to(['queues'])}>Queues</a></p>
     <${Heading} name=${name} queue=${queue} again=${again} />
     ${
-      problem?.code === 'queue_not_found' && !queue
+      ['queue_not_found', 'name'].includes(problem?.code ?? '') && !queue
         ? html`<${Fault} problem=${problem} again=${again} />`
         : html`<nav class="tabs" aria-label=${name}>
           ${tab('', 'Overview')}${tab('messages', 'Jobs', { state: firstState })}${tab('search', 'Search')}

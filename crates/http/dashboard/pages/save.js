@@ -19,8 +19,8 @@ async function download({ name, query, chosen }, signal, report) {
     chosen.length > 0 ? chosen : readAll(path, new URLSearchParams([...query, ['encoding', 'base64']]), signal);
   for await (let message of messages) {
     // Fetch the exact body if it is missing. Lists omit long bodies, and the messages in `chosen`
-    // were loaded with JSON bodies instead of base64.
-    if (message.body_base64 === undefined) {
+    // were loaded with JSON bodies instead of base64. A JSON body beside base64 is not exact.
+    if (message.body_base64 === undefined || message.body !== undefined) {
       const { message: full } = await request('GET', at`/messages/${message.id}?encoding=base64`, {
         signal,
         bodies: 2,

@@ -1,11 +1,11 @@
 // Runs a search. The server bounds the work of each request, so a page can be empty and still have a successor.
 
-import { request, at, problemOf } from '../api.js';
+import { request, at, isDotName, problemOf } from '../api.js';
 import { token } from '../token.js';
-import { useEffect, useRef, useState } from '../ui.js';
+import { html, useEffect, useRef, useState } from '../ui.js';
 
 /** @typedef {import('../types.js').SearchResults} SearchResults */
-/** @typedef {{found?: SearchResults, silent?: number[], problem?: import('../api.js').Problem, isRunning: boolean}} Progress */
+/** @typedef {{found?: SearchResults, silent?: number[], skipped?: string[], problem?: import('../api.js').Problem, isRunning: boolean}} Progress */
 
 /** A search pauses after this time or this many new matches, until the user continues it. */
 const SEARCH_MS = 10_000;
@@ -54,6 +54,14 @@ async function searchNextQueue(params, names, signal) {
   };
 }
 
+/** Says which of these queues a page has left out. @param {{names?: string[]}} props */
+export function SkippedQueues({ names = [] }) {
+  const skipped = names.filter(isDotName).map((name) => `“${name}”`);
+  if (skipped.length === 0) return null;
+  return html`<p class="health warn" role="status">Skipped any jobs in ${skipped.join(' and ')}, because browsers cannot request such a
+    queue name. Use the trellis command or a beanstalkd client.</p>`;
+}
+
 /** Lists the queues and tubes that can have a match. @param {string | null} state @param {AbortSignal} signal */
 export async function listQueues(state, signal) {
   const names = [];
@@ -87,6 +95,7 @@ export function useSearch(name, query) {
     const [deadline, wanted] = [Date.now() + SEARCH_MS, (found?.messages.length ?? 0) + MATCHES];
     try {
       const { names, silent } = name ? { names: [], silent: [] } : await listQueues(query.get('state'), signal);
+      const searchable = names.filter((queue) => !isDotName(queue));
       do {
         setProgress({ found, isRunning: true });
         const params = new URLSearchParams(query);
@@ -94,11 +103,11 @@ export function useSearch(name, query) {
         if (found?.next) params.set('cursor', found.next);
         const page = await (name
           ? request('GET', `${at`/queues/${name}/search`}?${params}`, { signal, bodies: 3 })
-          : searchNextQueue(params, names, signal));
+          : searchNextQueue(params, searchable, signal));
         if (signal.aborted) return;
         found = append(found, page);
       } while (found.next && found.messages.length < wanted && Date.now() < deadline);
-      setProgress({ found, silent, isRunning: false });
+      setProgress({ found, silent, skipped: names.filter(isDotName), isRunning: false });
     } catch (error) {
       if (!signal.aborted) setProgress({ found, problem: problemOf(error), isRunning: false });
     }

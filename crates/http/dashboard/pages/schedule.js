@@ -2,9 +2,10 @@
 
 import { request, at, problemOf } from '../api.js';
 import { inWords } from '../cron.js';
-import { isJson, spread } from '../json.js';
+import { isJson } from '../json.js';
 import { Act, Dialog, Fault, Field, Moment, notify, withCode } from '../parts.js';
 import { html, useEffect, useState } from '../ui.js';
+import { editableText, exactText } from './body.js';
 import { Secret } from './consumer.js';
 import { POLICIES, createQueue } from './new_queue.js';
 
@@ -70,24 +71,29 @@ const formOf = (schedule) => ({
   to: schedule?.queue === `schedule/${schedule?.name}` ? 'url' : 'queue',
   queue: schedule?.queue ?? '',
   url: '',
-  body: schedule ? spread(schedule.body) : '',
+  body: editableText(schedule),
   missed: schedule?.missed ?? 'once',
 });
 
 /**
  * Serializes the form as a request body. Numbers in the message body keep their exact text.
+ * An untouched body or time is sent as it was, because the form indents the one and rounds the other.
  * @param {ReturnType<typeof formOf>} form
  * @param {Schedule} [old]
  */
 function serialize(form, old) {
   const once = form.at && !Number.isNaN(Date.parse(form.at)) ? new Date(form.at).toISOString() : form.at;
+  const initial = formOf(old);
   const rest = {
-    ...(form.kind === 'once' ? { at: once } : { cron: form.cron, zone: form.zone }),
+    ...(form.kind === 'once'
+      ? { at: old?.at && form.at === initial.at ? old.at : once }
+      : { cron: form.cron, zone: form.zone }),
     ...(form.to === 'url' ? { url: form.url } : { queue: form.queue }),
     ...(old && { priority: old.priority, paused: old.paused }),
     missed: form.missed,
   };
-  const body = form.body.trim() === '' ? 'null' : isJson(form.body) ? form.body : JSON.stringify(form.body);
+  const typed = form.body.trim() === '' ? 'null' : isJson(form.body) ? form.body : JSON.stringify(form.body);
+  const body = old && form.body === initial.body ? exactText(old) : typed;
   return `{"body":${body},${JSON.stringify(rest).slice(1)}`;
 }
 

@@ -9,7 +9,7 @@ import { preview } from './body.js';
 import { Name, StateDetails, StateTag, Tags } from './messages.js';
 import { ResendMatches } from './resend.js';
 import { Resolve } from './resolve.js';
-import { useSearch } from './scan.js';
+import { SkippedQueues, useSearch } from './scan.js';
 import { messageLink, useRows } from './triage.js';
 
 /** @typedef {import('../types.js').Cluster} Cluster */
@@ -34,7 +34,7 @@ export const SearchAllPage = ({ cluster }) =>
 /** @param {{name: string, cluster?: Cluster, isPlain?: boolean}} props `name` is empty for all queues. */
 export function SearchPage({ name, cluster, isPlain }) {
   const { path, query } = route.value;
-  const { found, silent, problem, isRunning, restart, resume } = useSearch(name, query);
+  const { found, silent, skipped, problem, isRunning, restart, resume } = useSearch(name, query);
   const search = (/** @type {Record<string, string>} */ next) => {
     const address = to(path, next);
     if (address === to(path, query)) restart();
@@ -45,6 +45,7 @@ export function SearchPage({ name, cluster, isPlain }) {
   return html`<${Form} query=${query} search=${search} />
     ${hasVanished ? html`<${Empty}>This plain tube is empty, and keeps no finished jobs.<//>` : html`<${Fault} problem=${problem} again=${resume} />`}
     <${Missing} shards=${silent} />
+    <${SkippedQueues} names=${skipped} />
     ${
       found?.messages.length
         ? html`<p class="quiet"><${Coverage} name=${name} history=${found.history} /></p>

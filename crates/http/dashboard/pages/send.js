@@ -1,21 +1,24 @@
 // The dialog that sends a message, optionally prefilled from an existing one.
 
 import { request, at, idempotencyKey, problemOf } from '../api.js';
-import { isJson, spread } from '../json.js';
+import { isJson } from '../json.js';
 import { Dialog, Fault, Field, notify } from '../parts.js';
 import { html, useState } from '../ui.js';
 import { DURATION_INPUT, parseDuration } from '../units.js';
+import { editableText } from './body.js';
 
 /** @param {{name: string, close: () => void, isTube?: boolean, like?: import('../types.js').Message}} props */
 export function Send({ name, close, isTube, like }) {
-  const [body, setBody] = useState(like?.body === undefined ? '' : spread(like.body));
-  const [delay, setDelay] = useState('');
-  const [key, setKey] = useState(like?.key ?? '');
-  const [labels, setLabels] = useState(
-    Object.entries(like?.labels ?? {})
+  const [initial] = useState(() => ({
+    body: editableText(like),
+    labels: Object.entries(like?.labels ?? {})
       .map((label) => label.join('='))
       .join('\n'),
-  );
+  }));
+  const [body, setBody] = useState(initial.body);
+  const [delay, setDelay] = useState('');
+  const [key, setKey] = useState(like?.key ?? '');
+  const [labels, setLabels] = useState(initial.labels);
   const [repeat, setRepeat] = useState({ text: '', key: '' });
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
   const send = async (/** @type {Event} */ event) => {
@@ -24,11 +27,16 @@ export function Send({ name, close, isTube, like }) {
       ...(delay && { delay_s: parseDuration(delay) }),
       ...(like && { priority: like.priority }),
       ...(key && { key }),
-      ...(labels.trim() && { labels: Object.fromEntries(labels.trim().split('\n').map(named)) }),
+      ...(labels.trim() && {
+        labels: labels === initial.labels ? like?.labels : Object.fromEntries(labels.trim().split('\n').map(named)),
+      }),
     };
-    // The body is inserted as text, so that large numbers are not rounded.
-    const json = isJson(body) ? body : JSON.stringify(body);
-    const text = `{${[`"body":${json}`, JSON.stringify(rest).slice(1, -1)].filter(Boolean).join(',')}}`;
+    // The body is inserted as text, so that large numbers are not rounded. An untouched one keeps its bytes.
+    const original = body === initial.body ? like : undefined;
+    const field = original?.body_base64
+      ? `"body_base64":"${original.body_base64}"`
+      : `"body":${original?.body ?? (isJson(body) ? body : JSON.stringify(body))}`;
+    const text = `{${[field, JSON.stringify(rest).slice(1, -1)].filter(Boolean).join(',')}}`;
     // An unchanged message reuses its idempotency key, so that a retry after a lost response sends no duplicate.
     const again = repeat.text === text ? repeat : { text, key: idempotencyKey() };
     setRepeat(again);

@@ -47,6 +47,9 @@ export const backlog = ({ ready, ready_dead_letters: dead = 0 }) => ready - dead
 /** Its own dead letters, wherever they are, and those that it holds for other queues. @param {Summary} queue */
 export const deadLetters = ({ dead = 0, buried, ready_dead_letters: held = 0 }) => Math.max(dead, buried) + held;
 
+/** @param {import('../types.js').Totals} totals */
+export const totalDeadLetters = ({ buried, ready_dead_letters: held = 0 }) => buried + held;
+
 /** An empty queue has no wait, which differs from an unknown one. @param {Summary} queue */
 export const longestWait = (queue) => (backlog(queue) ? queue.oldest_age_s : 0);
 
