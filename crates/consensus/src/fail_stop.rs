@@ -30,9 +30,11 @@ pub enum IoCause {
 impl IoCause {
     /// Classifies an error by the C library's text for it, because RocksDB reports only that.
     pub fn of(message: &str) -> Self {
-        const TEXTS: [(&str, IoCause); 12] = [
+        const TEXTS: [(&str, IoCause); 14] = [
             ("Input/output error", IoCause::Device),
             ("Stale file handle", IoCause::Device),
+            ("Connection timed out", IoCause::Device),
+            ("Transport endpoint is not connected", IoCause::Device),
             ("No space left on device", IoCause::NoSpace),
             ("Disk quota exceeded", IoCause::NoSpace),
             ("Too many open files", IoCause::NoResources),
@@ -46,6 +48,15 @@ impl IoCause {
         ];
         let found = TEXTS.iter().find(|(text, _)| message.contains(text));
         found.map_or(Self::Unknown, |(_, cause)| *cause)
+    }
+
+    /// Whether an error with this text may not occur again, so that a restart is worth trying.
+    pub fn may_pass(message: &str) -> bool {
+        const BUSY: [&str; 2] = ["No locks available", "Device or resource busy"];
+        matches!(
+            Self::of(message),
+            Self::Device | Self::NoSpace | Self::NoResources
+        ) || BUSY.iter().any(|text| message.contains(text))
     }
 
     /// Completes the sentence "the node is stopping because".

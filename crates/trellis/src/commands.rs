@@ -21,20 +21,21 @@ use trellis_cli::{
     admin::{self, groups, scale, top},
     outgoing, project, queues, worker,
 };
+use trellis_consensus::IoCause;
 use trellis_transfer::backup;
 
 use crate::{
     args::{Command, UpgradeCommand},
-    exit::Failure,
+    exit::{Exit, Failure},
     serve,
 };
 
 /// Runs a command to completion.
 pub(crate) fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Serve(args) => serve::run(&args),
+        Command::Serve(args) => serve::run(&args).map_err(allow_restart),
         Command::Local(args) => local::run(&args),
-        Command::Proxy(args) => proxy::run(&args),
+        Command::Proxy(args) => proxy::run(&args).map_err(allow_restart),
         Command::Status { admin, json } => status::run(&admin, json),
         Command::Top { admin, every } => top::top(&admin, every),
         Command::Queues { what } => queues::run(*what),
@@ -108,5 +109,44 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
             Ok(())
         }
         Command::Man { folder: dir } => manual::write_man_pages(&dir),
+    }
+}
+
+/// Replaces an exit code after which systemd does not restart a server, if the cause may pass. A
+/// certificate on a network volume, for example, may be readable a moment later.
+fn allow_restart(mut failure: Failure) -> Failure {
+    let is_permanent = matches!(failure.exit, Exit::Config | Exit::DataDir);
+    if is_permanent && IoCause::may_pass(&failure.message) {
+        failure.exit = Exit::System;
+    }
+    failure
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn a_file_that_may_become_readable_does_not_prevent_a_restart() {
+        let exit_after = |errno: Errno| {
+            let message = format!("cannot read tls.key: {}", io::Error::from(errno));
+            allow_restart(Failure::new(Exit::Config, message)).exit
+        };
+        for errno in [
+            Errno::IO,
+            Errno::STALE,
+            Errno::NFILE,
+            Errno::NOLCK,
+            Errno::TIMEDOUT,
+        ] {
+            assert_eq!(exit_after(errno), Exit::System, "{errno}");
+        }
+        for errno in [Errno::NOENT, Errno::ACCESS, Errno::ROFS] {
+            assert_eq!(exit_after(errno), Exit::Config, "{errno}");
+        }
     }
 }

@@ -112,9 +112,10 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
                         "waiting for {name} to become an available voter\n"
                     ));
                 }
-                if let Some(assessment) = &assessment {
-                    last_error = assessment.problems().join("; ");
-                }
+                last_error = match &assessment {
+                    Some(assessment) => assessment.problems().join("; "),
+                    None => "it has not joined, is unreachable or is drained".to_owned(),
+                };
             }
         }
         if Instant::now() >= deadline {

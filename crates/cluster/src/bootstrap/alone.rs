@@ -24,8 +24,8 @@ pub(crate) fn warning(context: &ClusterContext) -> Option<Warning> {
             listed.join(", ")
         ),
         format!(
-            "keep one node; on each of the others, save a backup, move the data directory aside, start it with \
-             `join`, and import the backup ({})",
+            "if the other nodes wait, add them; if they have data, save a backup of this node, move its data \
+             directory aside, start it with `join`, and import the backup ({})",
             manual_link("docs/runbooks/TrellisWarning.md#members_awaited")
         ),
     ))

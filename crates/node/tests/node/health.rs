@@ -186,8 +186,11 @@ fn a_drain_waits_for_load_balancers_after_a_producer_has_left() {
     cluster.put("n1", "the only request");
 
     let start = Instant::now();
-    let data_plane = cluster.node("n1").data_plane();
-    cluster.block_on("n1", data_plane.drain_clients(Duration::from_secs(600)));
+    let node = cluster.node("n1");
+    cluster.block_on(
+        "n1",
+        node.data_plane().drain_clients(Duration::from_secs(600)),
+    );
     assert!(start.elapsed() >= LOAD_BALANCER_DELAY);
 }
 

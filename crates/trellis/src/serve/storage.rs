@@ -211,7 +211,8 @@ pub(crate) fn open_failure(error: OpenError) -> Failure {
             );
         }
     }
-    if matches!(&error, OpenError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull) {
+    if matches!(&error, OpenError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
+    {
         message.push_str("; free some disk space and restart this node");
     }
     if let OpenError::Io { source, .. } = &error

@@ -8,7 +8,7 @@ use std::{
 
 use trellis_beanstalk::ListenAddress;
 
-use crate::config::ConfigError;
+use crate::{config::ConfigError, exit::Exit};
 
 /// Returns whether two listeners would conflict. An unspecified address overlaps with any other on
 /// the same port, and port 0 with none.
@@ -75,7 +75,11 @@ pub(super) fn check_user(user: &str) -> Result<(), ConfigError> {
         Ok(None) => Err(ConfigError::new("user", quoted(user), "an existing user")),
         Err(error) => {
             let found = format!("{} ({error})", quoted(user));
-            Err(ConfigError::new("user", found, "an existing user"))
+            // The lookup itself has failed, as when a directory service starts late.
+            Err(ConfigError {
+                exit: Exit::System,
+                ..ConfigError::new("user", found, "an existing user")
+            })
         }
     }
 }
