@@ -5,6 +5,7 @@ use std::fmt;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use trellis_queue::managed::QueueError;
+use trellis_types::shell_word;
 use utoipa::ToSchema;
 
 use crate::phrases;
@@ -221,8 +222,9 @@ impl Problem {
     /// The problem for a request that needs a queue, but names a plain tube.
     pub fn plain_tube(name: &str) -> Self {
         let detail = format!(
-            "{name} is a plain tube, and this needs a queue: `trellis tubes convert '{name}'` makes it one without \
-             changing how its jobs are delivered"
+            "{name} is a plain tube, and this needs a queue: `trellis tubes convert {word}` makes it one without \
+             changing how its jobs are delivered",
+            word = shell_word(name)
         );
         Self::new(Code::QueueNotFound, detail)
     }

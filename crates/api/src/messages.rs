@@ -52,7 +52,8 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub lease_id: Option<String>,
-    /// The body, if it is JSON, without the whitespace around it.
+    /// The body, if it is JSON, without the whitespace around it. Half of a surrogate pair is
+    /// replaced with U+FFFD, and `body_base64` is then present too.
     #[serde(
         default,
         deserialize_with = "present",
@@ -60,7 +61,8 @@ pub struct Message {
     )]
     #[schema(value_type = Value, required = false)]
     pub body: Option<Box<RawValue>>,
-    /// The exact bytes of the body, if it is not JSON or `encoding` is `base64`.
+    /// The exact bytes of the body, if it is not JSON, if `body` was altered, or if `encoding` is
+    /// `base64`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub body_base64: Option<String>,
@@ -170,14 +172,24 @@ impl Message {
 
     /// Sets `body` if `encoding` is automatic and the bytes are JSON, and `body_base64` otherwise.
     /// JSON is embedded as text, so numbers of any length are preserved. JSON that is nested too
-    /// deeply for common parsers counts as bytes.
+    /// deeply for common parsers counts as bytes, and JSON that had to be altered gets both fields.
     pub fn set_body(&mut self, body: &[u8], encoding: Encoding) {
-        self.body = match encoding {
-            Encoding::Auto if crate::nesting::is_too_deep(body) => None,
-            Encoding::Auto => serde_json::from_slice(body).ok(),
+        let embedded = match encoding {
+            Encoding::Auto => crate::embedding::embed(body),
             Encoding::Base64 => None,
         };
-        self.body_base64 = self.body.is_none().then(|| STANDARD.encode(body));
+        let needs_bytes = embedded.as_ref().is_none_or(|found| found.is_altered);
+        self.body_base64 = needs_bytes.then(|| STANDARD.encode(body));
+        self.body = embedded.map(|found| found.json);
+    }
+
+    /// Returns the bytes of the body, which are empty if a list has omitted it.
+    pub fn exact_body(&self) -> Result<Vec<u8>, base64::DecodeError> {
+        match (&self.body_base64, &self.body) {
+            (Some(encoded), _) => STANDARD.decode(encoded),
+            (None, Some(json)) => Ok(json.get().into()),
+            (None, None) => Ok(Vec::new()),
+        }
     }
 }
 

@@ -152,9 +152,14 @@ pub struct Schedule {
     pub at: Option<String>,
     /// The target queue.
     pub queue: String,
-    /// The message body.
+    /// The message body. Half of a surrogate pair is replaced with U+FFFD, and a body with more
+    /// than 500 levels of nesting with `null`.
     #[schema(value_type = Value)]
     pub body: Box<RawValue>,
+    /// The exact bytes of the body, if `body` was altered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub body_base64: Option<String>,
     /// The message priority.
     pub priority: u32,
     /// What happens to missed runs.

@@ -6,7 +6,7 @@ use clap::Args;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    client::{Client, Credentials, Response, addresses},
+    client::{Client, Credentials, Response, addresses, with_api_port},
     exit::{Exit, Failure},
     output::print,
 };
@@ -47,7 +47,7 @@ pub struct NodeArgs {
 /// The API endpoint of a cluster.
 #[derive(Debug, Args)]
 pub struct ApiArgs {
-    /// HTTP API endpoint of any node, as HOST:PORT or a URL. Separate several with commas for
+    /// HTTP API endpoint of any node, as HOST, HOST:PORT or a URL. Separate several with commas for
     /// failover.
     #[arg(
         long,
@@ -91,7 +91,7 @@ impl EitherPortArgs {
             .ok()
             .filter(|api| self.addr.is_none() && !api.is_empty());
         Some(Client::new(
-            self.api.as_ref().or(inherited.as_ref())?,
+            &with_api_port(self.api.as_ref().or(inherited.as_ref())?),
             &self.credentials,
         ))
     }
@@ -125,12 +125,12 @@ impl NodeArgs {
 impl ApiArgs {
     /// Creates a client that gives up on a node that sends nothing for `timeout`.
     pub(crate) fn connect_with_timeout(&self, timeout: Duration) -> Result<Client, Failure> {
-        Client::with_read_timeout(&self.api, &self.credentials, Some(timeout))
+        Client::with_read_timeout(&with_api_port(&self.api), &self.credentials, Some(timeout))
     }
 
     /// Creates a client for the node.
     pub fn connect(&self) -> Result<Client, Failure> {
-        Client::new(&self.api, &self.credentials)
+        Client::new(&with_api_port(&self.api), &self.credentials)
     }
 }
 

@@ -18,6 +18,7 @@ pub mod output;
 pub mod preflight;
 pub mod project;
 pub mod queues;
+pub mod slips;
 mod sqs_attributes;
 pub mod tokens;
 pub mod units;

@@ -3,7 +3,7 @@
 //! one cannot cause the others to be cut off.
 
 use serde_json::{Value, json};
-use trellis_api::job::is_unprintable;
+use trellis_types::is_unprintable;
 
 /// The limit for one segment of a path, which fits a percent-encoded queue name.
 const SEGMENT_CHARS_MAX: usize = 600;

@@ -7,7 +7,7 @@ use trellis_cli::{
     exit::Failure,
     output::{notice, print},
 };
-use trellis_types::TubeName;
+use trellis_types::{TubeName, shell_word};
 
 use crate::{
     progress_file::PossibleDuplicates, server_error::ServerError, source::server::JobCounts,
@@ -97,8 +97,10 @@ impl Report {
             text += &format!("created queue {queue}\n");
         }
         for queue in &self.paused {
-            text +=
-                &format!("{queue} is paused: `trellis queues resume {queue}` starts deliveries\n");
+            text += &format!(
+                "{queue} is paused: `trellis queues resume {word}` starts deliveries\n",
+                word = shell_word(queue)
+            );
         }
         for queue in &self.unfinished {
             text += &format!(

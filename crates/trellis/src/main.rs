@@ -53,7 +53,8 @@ fn parse_args() -> Result<Cli, clap::Error> {
             Some(translated) => args::help::command().try_get_matches_from(translated),
             None => Err(error),
         })
-        .map_err(args::help::explain_port)?;
+        .map_err(|error| args::help::explain_flag(error, &arguments))?;
+    trellis_cli::slips::check_periods(&matches);
     Cli::from_arg_matches(&matches)
 }
 

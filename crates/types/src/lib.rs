@@ -10,6 +10,7 @@ mod disk_space;
 mod id;
 mod manual;
 mod resumable;
+mod shell;
 mod time;
 mod tube_name;
 
@@ -18,6 +19,7 @@ pub use disk_space::DiskSpace;
 pub use id::{ConnectionId, Epoch, GroupId, IncarnationId, JobId, NodeId, SessionId};
 pub use manual::{MANUAL_URL, manual_link};
 pub use resumable::{ResumeRefusal, ResumeRequest, SessionKey, WriteNumber};
+pub use shell::{is_unprintable, shell_word};
 pub use time::{Seconds, Timestamp};
 pub use tube_name::{TubeName, TubeNameError};
 

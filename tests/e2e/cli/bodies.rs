@@ -2,6 +2,7 @@
 
 use std::{fs, net::TcpStream, time::Duration};
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use trellis_testkit::{
     receiver::{Reaction, Receiver},
@@ -53,6 +54,78 @@ fn a_worker_gets_exact_bodies() {
         run_worker(&shell, BODIES.len()),
         BODIES.map(|(_, body, _)| [body, b"|"].concat()).concat()
     );
+}
+
+/// What JavaScript writes for a text that was cut in the middle of an emoji.
+const CUT_EMOJI: &str = r#"{"type":"Mail","data":["Thanks \ud83d"]}"#;
+
+/// serde_json refuses half a pair and deep nesting, as the parsers of PHP and Ruby do.
+#[test]
+fn a_body_that_strict_parsers_refuse_harms_no_response() {
+    let shell = Shell::new();
+    shell.ok("queues create q --retry-delay 0");
+    shell
+        .run("queues send q", CUT_EMOJI)
+        .expect_exit(0, "msg_1");
+    let deep = format!(
+        r#"{{"type":"Tree","data":{}{}}}"#,
+        "[".repeat(600),
+        "]".repeat(600)
+    );
+    shell.run("queues send q", deep).expect_exit(0, "msg_2");
+
+    let shown = shell.get("q/messages/msg_1");
+    assert_eq!(shown["body"]["data"][0], "Thanks \u{fffd}");
+    assert_eq!(shown["arguments"][0], "Thanks \u{fffd}");
+    assert_eq!(shown["body_base64"], STANDARD.encode(CUT_EMOJI));
+    assert_eq!(shell.get("q/messages/msg_2")["name"], "Tree");
+    assert_eq!(
+        shell.get("q/messages")["messages"][0]["body"],
+        shown["body"]
+    );
+    assert!(run_worker(&shell, 2).starts_with(CUT_EMOJI.as_bytes()));
+}
+
+#[test]
+fn pull_keeps_the_value_of_json_and_reports_other_changes() {
+    let shell = Shell::new();
+    shell.ok("queues create q");
+    for (flag, body, line, is_altered) in [
+        ("", "[1,\n\"\u{2067}a\"]", r#"[1, "\u2067a"]"#, false),
+        ("", CUT_EMOJI, CUT_EMOJI, false),
+        (" --raw", "plain", "plain", false),
+        (" --raw", "a\0b", "a b", true),
+    ] {
+        shell
+            .run(&format!("queues send q{flag}"), body)
+            .expect_exit(0, "msg_");
+        let pulled = shell.ok("queues pull q");
+        assert!(pulled.out.ends_with(&format!(" {line}\n")), "{pulled:?}");
+        assert_eq!(pulled.err.contains("exact bytes"), is_altered, "{pulled:?}");
+    }
+}
+
+#[test]
+fn apply_changes_a_schedule_and_keeps_its_unusual_body() {
+    let shell = Shell::new();
+    shell.ok("queues create q");
+    let file = "[[schedules]]\nname = \"odd\"\ncron = \"0 5 * * *\"\nqueue = \"q\"\n";
+    fs::write(shell.path("trellis.toml"), file).expect("a file");
+    let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
+    for body in [
+        CUT_EMOJI.to_owned(),
+        "1e999".to_owned(),
+        nested(200),
+        nested(600),
+    ] {
+        shell.ok(&format!(
+            "schedules create odd --replace --cron '0 4 * * *' --queue q --body '{body}'"
+        ));
+        shell.prints("apply trellis.toml", "0 5 * * *");
+        let listed = shell.ok("schedules list --json").out;
+        let is_exact = listed.contains(&body) || listed.contains(&STANDARD.encode(&body));
+        assert!(is_exact && !listed.contains(r"\ud83d"), "{listed}");
+    }
 }
 
 #[test]

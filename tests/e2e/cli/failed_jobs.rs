@@ -50,6 +50,31 @@ fn every_view_shows_failed_jobs_or_points_to_them() {
 }
 
 #[test]
+fn the_list_of_failed_jobs_points_to_dead_letters_and_skips_healthy_queues() {
+    let shell = with_failed_jobs(Shell::new(), 1);
+    shell.ok("queues create healthy --history 1d");
+    shell.ok(
+        "queues create o$d --max-retries 0 --dead-letter-queue lo$t --create-dead-letter-queue",
+    );
+    shell.ok("queues send o$d 1");
+    let pulled = shell.ok("queues pull o$d").out;
+    let (lease, _) = pulled.split_once(' ').expect("a lease");
+    shell.ok(&format!("queues fail o$d {lease} --error declined"));
+
+    shell.prints("queues failed", "1 dead letter or buried job of '*'");
+    shell.prints("queues failed o$d", "`trellis queues dead-letters 'o$d'`");
+    shell.prints("queues failed o$d", "`trellis tubes convert 'o$d'`");
+    shell.prints("queues failed lo$t", "died in other queues");
+    shell.prints("queues retry lo$t --dry-run", "redrive 'lo$t'");
+    assert_eq!(shell.ok("queues failed mail").err, "");
+
+    let listed = shell.ok("queues failed --json").json();
+    assert_eq!(listed["messages"].as_array().map(Vec::len), Some(1));
+    let asked = listed["histories"].as_object().expect("an object").keys();
+    assert_eq!(Vec::from_iter(asked), ["mail"]);
+}
+
+#[test]
 fn expired_failed_jobs_are_shown_until_they_are_dismissed() {
     let shell = with_failed_jobs(Shell::new(), 2);
     assert_eq!(shell.get("mail")["settings"]["failed_history_s"], 604_800);

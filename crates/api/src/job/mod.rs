@@ -11,6 +11,7 @@ mod summary;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use memchr::memmem;
 use serde_json::value::RawValue;
+use trellis_types::is_unprintable;
 
 use object::Object;
 pub use prefix::close_prefix;
@@ -78,14 +79,11 @@ fn deadline_of(body: &[u8]) -> Option<f64> {
     job.get("retryUntil")?.get().trim_matches('"').parse().ok()
 }
 
-/// Whether a character controls a terminal, or changes the direction of the text after it.
-pub fn is_unprintable(character: char) -> bool {
-    character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
 /// Returns the job's arguments as JSON, if the format has a place for them and they can be decoded.
+/// They are for display, so half of a surrogate pair is replaced without notice.
 pub fn arguments_of(body: &[u8]) -> Option<Box<RawValue>> {
-    encoded_arguments(body)?.decode()
+    let arguments = encoded_arguments(body)?.decode()?;
+    Some(crate::embedding::embed(arguments.get().as_bytes())?.json)
 }
 
 /// Returns a job's arguments as one human-readable line, without the properties that the framework

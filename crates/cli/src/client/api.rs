@@ -29,6 +29,7 @@ use super::{
 use crate::{
     exit::{Exit, Failure},
     output::{notice, print, print_stderr, unreachable_groups_warning},
+    slips::nearest_name,
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -83,33 +84,32 @@ impl Client {
         ClientError::from(Problem::no_queue(name)).with_near_name(|typed| self.near_name(typed))
     }
 
-    /// Finds the tube or queue of which `typed` is probably a misspelling. This is only a hint, so
-    /// errors and unreachable shards are ignored.
     fn near_name(&self, typed: &str) -> Option<String> {
-        // Any two short names are similar, so allow one mistake for every three characters.
-        let mistakes_max = (typed.len() / 3).min(2);
-        let mut similar = BTreeSet::new();
-        let mut cursor = String::new();
-        for _ in 0..NAME_PAGES_MAX {
+        nearest_name(typed, self.names_for_hints().iter()).cloned()
+    }
+
+    /// Lists the names of tubes and queues. They are only for hints, so errors and unreachable
+    /// shards are ignored.
+    pub(crate) fn names_for_hints(&self) -> Vec<String> {
+        let read_page = |cursor| -> Option<Value> {
             let query = QueueQuery {
                 cursor,
                 ..QueueQuery::default()
             };
             let raw = ListQueues::request((), ()).with_query(query).encode();
-            let page: Value = serde_json::from_str(&self.send(Port::Api, &raw).ok()?.text).ok()?;
-            for queue in page["queues"].as_array()? {
-                let name = queue["name"].as_str()?;
-                let mistakes = strsim::osa_distance(&typed.to_lowercase(), &name.to_lowercase());
-                if mistakes <= mistakes_max && name != typed {
-                    similar.insert((mistakes, name.to_owned()));
-                }
-            }
-            let Some(next) = page["next"].as_str() else {
+            serde_json::from_str(&self.send(Port::Api, &raw).ok()?.text).ok()
+        };
+        let mut names = Vec::new();
+        let mut next = Some(String::new());
+        for _ in 0..NAME_PAGES_MAX {
+            let Some(page) = next.and_then(read_page) else {
                 break;
             };
-            cursor = next.to_owned();
+            let queues = page["queues"].as_array().into_iter().flatten();
+            names.extend(queues.filter_map(|queue| Some(queue["name"].as_str()?.to_owned())));
+            next = page["next"].as_str().map(str::to_owned);
         }
-        similar.pop_first().map(|(_, name)| name)
+        names
     }
 
     /// Like [`Self::call_with_key`], but does not search for a similar name if the queue is

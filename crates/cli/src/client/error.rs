@@ -2,13 +2,11 @@
 
 use serde_json::Value;
 use trellis_api::{Code, Problem, fields::is_job_reference};
+use trellis_types::shell_word;
 use ureq::http::StatusCode;
 
 use super::transport::Reply;
-use crate::{
-    exit::{Exit, Failure},
-    output::shell_word,
-};
+use crate::exit::{Exit, Failure};
 
 /// Why an API request failed.
 #[derive(Debug)]

@@ -13,4 +13,4 @@ pub use api::Response;
 pub(crate) use api::{invalid_response, queue_name};
 pub use credentials::Credentials;
 pub use error::ClientError;
-pub use transport::{Client, addresses};
+pub use transport::{Client, addresses, with_api_port};

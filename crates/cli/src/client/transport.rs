@@ -54,6 +54,23 @@ pub fn addresses(list: &str) -> impl Iterator<Item = &str> {
         .filter(|address| !address.is_empty())
 }
 
+const API_PORT_DEFAULT: u16 = 11_303;
+
+/// Adds the default port of the HTTP API to each bare host in a list of addresses. A URL keeps the
+/// port of its scheme, because it may name an ingress.
+pub fn with_api_port(list: &str) -> String {
+    let complete = |address: &str| {
+        let host = address.trim_end_matches('/');
+        let is_ipv6_host = host.starts_with('[') && host.ends_with(']');
+        if is_ipv6_host || !host.contains([':', '/']) {
+            format!("{host}:{API_PORT_DEFAULT}")
+        } else {
+            address.to_owned()
+        }
+    };
+    addresses(list).map(complete).collect::<Vec<_>>().join(",")
+}
+
 impl Client {
     /// Creates a client for `list`, which has URLs or HOST:PORT pairs separated by commas. Fails if
     /// the list is empty or the credentials cannot be read.
@@ -239,5 +256,18 @@ fn is_unknown_name(error: &str) -> bool {
 impl From<NoResponse> for Failure {
     fn from(error: NoResponse) -> Self {
         Self::new(Exit::Unreachable, error.message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_bare_host_gets_the_default_port_of_the_api() {
+        assert_eq!(with_api_port("a, [::1],b:80"), "a:11303,[::1]:11303,b:80");
+        for address in ["https://a", "http://a/", "a/prefix", "[::1]:1"] {
+            assert_eq!(with_api_port(address), address);
+        }
     }
 }

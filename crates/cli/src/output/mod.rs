@@ -16,4 +16,4 @@ pub(crate) use text::{
     excerpt, failed_job_count, format_duration, format_milliseconds, one_line, setting_change,
     unreachable_groups_warning,
 };
-pub use text::{job_count, message_count, setting_text, shell_word, value_text};
+pub use text::{job_count, message_count, setting_text, value_text};

@@ -1,7 +1,7 @@
 //! Formatting of single values.
 
 use serde_json::Value;
-use trellis_types::GroupId;
+use trellis_types::{GroupId, is_unprintable};
 
 /// The number of characters of a body or an error that a table shows.
 const EXCERPT_CHARS: usize = 60;
@@ -58,7 +58,7 @@ pub fn setting_text(name: &str, value: &Value) -> String {
 /// Replaces control characters with spaces, so that text from a server or a file cannot break a
 /// line or send escape sequences to the terminal.
 pub(crate) fn one_line(text: &str) -> String {
-    text.replace(trellis_api::job::is_unprintable, " ")
+    text.replace(is_unprintable, " ")
 }
 
 /// As [`one_line`], but cut to fit into a table.
@@ -66,16 +66,6 @@ pub(crate) fn excerpt(text: &str) -> String {
     match text.char_indices().nth(EXCERPT_CHARS) {
         Some((end, _)) => one_line(&text[..end]) + "…",
         None => one_line(text),
-    }
-}
-
-/// Quotes a word of a suggested command if a shell would interpret it.
-pub fn shell_word(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
-    if text.bytes().all(is_plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", one_line(text).replace('\'', r"'\''"))
     }
 }
 

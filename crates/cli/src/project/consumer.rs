@@ -11,7 +11,9 @@ use super::source::Entry;
 use crate::{
     client::ClientError,
     exit::Failure,
+    output::value_text,
     preflight::parse_body,
+    slips::{PERIODS, check_period},
     units::{self, UNLIMITED},
 };
 
@@ -35,6 +37,7 @@ pub(super) fn normalize(section: &str, queue: &str, entry: &mut Entry) -> Result
         .chain(CONSUMER_KEYS)
         .chain(setting_names())
         .collect();
+    check_periods(entry);
     translate_wrangler_keys(entry)?;
     for name in &known_keys {
         if let Some(alias) = name.strip_suffix("_s") {
@@ -100,6 +103,17 @@ fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Warns about each setting that discards data after a short period without a unit.
+fn check_periods(Entry { fields, location }: &Entry) {
+    for (key, value) in fields {
+        let name = key.strip_suffix("_s").unwrap_or(key);
+        if PERIODS.contains(&name) {
+            let subject = format!("{}: {key}", location.position(key));
+            check_period(&subject, &value_text(value));
+        }
+    }
 }
 
 /// Validates and normalizes a key of the consumer. Errors do not repeat header values, which may be

@@ -20,6 +20,7 @@ use crate::{
     output::notice,
     preflight::{Impact, all_settings, dead_letter_order, parse_change, preview},
     queues::retry_summary,
+    slips::check_new_names,
 };
 
 const HISTORY: &str = "history_s";
@@ -59,6 +60,9 @@ pub(super) fn plan(
         }
         steps.push(step);
     }
+    let created = steps.iter().filter(|step| step.change == Change::Created);
+    let new_names: Vec<_> = created.map(|step| step.name.as_str()).collect();
+    check_new_names(client, &new_names, |name| project.queues.contains_key(name));
     Ok((steps, warnings))
 }
 

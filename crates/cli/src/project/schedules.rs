@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
-use serde_json::{Map, Value, json, to_value, value::to_raw_value};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde_json::{
+    Map, Value, json, to_value,
+    value::{RawValue, to_raw_value},
+};
 use trellis_api::{
     Code, Operation as _, Problem, Request,
     consumer::{ConsumerKind, NewConsumer},
@@ -24,12 +27,25 @@ use crate::{
     preflight::{parse_body, preview},
 };
 
-/// An existing schedule, with the URL of its webhook queue, for comparison with the file.
-#[derive(Serialize)]
-struct CurrentSchedule {
-    #[serde(flatten)]
-    schedule: Schedule,
-    url: Option<String>,
+/// Returns the body as it was stored, which the field `body` of a response may not be.
+fn exact_body(schedule: &Schedule) -> serde_json::Result<Box<RawValue>> {
+    match &schedule.body_base64 {
+        Some(encoded) => {
+            let bytes = STANDARD.decode(encoded).map_err(serde::de::Error::custom)?;
+            serde_json::from_slice(&bytes)
+        }
+        None => Ok(schedule.body.clone()),
+    }
+}
+
+/// Converts a schedule for comparison with the file. A body that no `Value` can hold, such as
+/// `1e999`, is represented by its text. No TOML value is that body either.
+fn to_file_form(mut schedule: Schedule) -> serde_json::Result<Value> {
+    let body = exact_body(&schedule)?;
+    schedule.body = RawValue::NULL.to_owned();
+    let mut fields = to_value(schedule)?;
+    fields["body"] = to_value(&body).unwrap_or_else(|_| body.get().into());
+    Ok(fields)
 }
 
 /// Encodes the file's fields as JSON, with the current values of those that it omits, because a PUT
@@ -39,7 +55,7 @@ fn merge(fields: &Map<String, Value>, current: Option<&Schedule>) -> serde_json:
     let mut merged = BTreeMap::new();
     if let Some(current) = current {
         merged.extend([
-            ("body", current.body.clone()),
+            ("body", exact_body(current)?),
             ("priority", to_raw_value(&current.priority)?),
             ("missed", to_raw_value(&current.missed)?),
             ("paused", to_raw_value(&current.paused)?),
@@ -86,7 +102,7 @@ pub(super) fn plan(
                     location.position("cron")
                 ));
             }
-            let normalized = to_value(schedule).map_err(invalid_response)?;
+            let normalized = to_file_form(schedule).map_err(invalid_response)?;
             for key in ["cron", "zone", "at", "queue", "priority"] {
                 if current.is_some() || desired.contains_key(key) {
                     desired.insert(key.to_owned(), normalized[key].clone());
@@ -126,8 +142,15 @@ pub(super) fn plan(
     } else {
         None
     };
-    let current = current.map(|schedule| CurrentSchedule { schedule, url });
-    let step = Step::diff(name, desired, &to_value(current).map_err(invalid_response)?);
+    let current = match current {
+        Some(schedule) => {
+            let mut fields = to_file_form(schedule).map_err(invalid_response)?;
+            fields["url"] = url.into();
+            fields
+        }
+        None => Value::Null,
+    };
+    let step = Step::diff(name, desired, &current);
     if step.change != Change::None {
         check_target(client, &webhook_queue, &request.body, queues, dry_run)?;
     }

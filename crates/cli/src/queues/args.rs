@@ -108,7 +108,10 @@ pub enum QueuesCommand {
     /// label `resent_from`. With --state, the matching messages are sent oldest first, except those
     /// that were already resent. With --state failed, this is the same as `retry --state failed`.
     Resend(ResendArgs),
-    /// List the jobs that their framework has given up on.
+    /// List failed jobs, and count dead letters and buried jobs. Start here.
+    ///
+    /// The rows are the jobs that their framework has given up on; `retry --state failed` runs them
+    /// again. A job that ran out of retries or was buried is listed by `dead-letters` instead.
     ///
     /// Jobs that were retried, superseded or dismissed are left out; `search --state failed` lists
     /// those too. To download the jobs with their bodies, pass --all --json.
@@ -302,7 +305,7 @@ pub enum QueuesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Delete messages, except those in flight.
+    /// Delete messages. Running ones are skipped without --in-flight.
     #[command(alias = "clear")]
     Purge {
         /// Queue name, or a pattern such as 'mail.*'.
@@ -310,6 +313,9 @@ pub enum QueuesCommand {
         /// Act only on these message IDs or UUIDs, without asking for confirmation.
         #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels", "name", "text", "error", "cause"])]
         ids: Vec<String>,
+        /// Also delete messages in flight. Their workers are not interrupted.
+        #[arg(long, conflicts_with = "state")]
+        in_flight: bool,
         #[command(flatten)]
         filter: FilterArgs,
         #[command(flatten)]
@@ -432,7 +438,7 @@ pub(super) fn range(text: &str) -> Result<Range, String> {
 #[derive(Debug, Args)]
 pub struct FilterArgs {
     /// Match only this state. Default: ready when listing; dead with --error or --cause; otherwise
-    /// all states except in flight, which cannot be moved or deleted.
+    /// all states except in flight.
     #[arg(long, value_enum)]
     pub state: Option<State>,
 

@@ -16,13 +16,14 @@ use trellis_api::{
     routes::{ActOnMessages, ListDeadLetters, ListMessages, SelectMessages, ShowMessage},
     search::{DeadLetterQuery, Filter, MessageQuery},
 };
-use trellis_types::{TubeName, limits::BULK_MESSAGES_MAX};
+use trellis_types::{TubeName, limits::BULK_MESSAGES_MAX, shell_word};
 
 use super::{
     args::{FilterArgs, State, SubsetArgs},
-    hints::{mention_failed_jobs, suggest_names},
+    hints::{mention_failed_jobs, mention_in_flight, suggest_names},
     job_ids::locate,
-    patterns::{all_queues, change_each, read_each},
+    patterns::{Scope, all_queues, change_each, read_each},
+    skipped::Targets,
     tables::message_table,
 };
 use crate::{
@@ -39,6 +40,8 @@ pub(crate) struct BulkAction<'a> {
     verb: Verb,
     /// The queue that receives moved messages.
     target: Option<&'a str>,
+    /// Whether messages in flight are included. Only a deletion can include them.
+    in_flight: bool,
     /// The verb before the count, as in `delete 3 messages of emails`. `suffix` follows the queue's
     /// name.
     prefix: &'static str,
@@ -51,6 +54,7 @@ pub(crate) struct BulkAction<'a> {
 pub(crate) const RETRY: BulkAction = BulkAction {
     verb: Verb::Retry,
     target: None,
+    in_flight: false,
     prefix: "retry",
     suffix: "",
     past_tense: "retried",
@@ -60,6 +64,7 @@ pub(crate) const RETRY: BulkAction = BulkAction {
 pub(crate) const REDRIVE: BulkAction = BulkAction {
     verb: Verb::Redrive,
     target: None,
+    in_flight: false,
     prefix: "return",
     suffix: " to their source queues",
     past_tense: "returned",
@@ -69,6 +74,7 @@ pub(crate) const REDRIVE: BulkAction = BulkAction {
 pub(crate) const PURGE: BulkAction = BulkAction {
     verb: Verb::Delete,
     target: None,
+    in_flight: false,
     prefix: "delete",
     suffix: "",
     past_tense: "deleted",
@@ -78,11 +84,16 @@ pub(crate) const PURGE: BulkAction = BulkAction {
 pub fn purge(
     queue: &str,
     ids: &[String],
+    in_flight: bool,
     filter: &FilterArgs,
     confirm: &ConfirmArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
-    PURGE.apply(queue, ids, selection_for(filter)?, confirm, common)
+    let action = BulkAction {
+        in_flight: in_flight || filter.state == Some(State::InFlight),
+        ..PURGE
+    };
+    action.apply(queue, ids, selection_for(filter)?, confirm, common)
 }
 
 /// Runs `trellis queues move`.
@@ -109,6 +120,7 @@ pub(super) fn move_to(
     let action = BulkAction {
         verb: Verb::Move,
         target: Some(target),
+        in_flight: false,
         prefix: "move",
         suffix: &format!(" to {target}"),
         past_tense: "moved",
@@ -129,7 +141,7 @@ pub(super) fn retry_delayed(
     let limit = subset.limit.map_or(usize::MAX, |limit| limit as usize);
     // A message that fails again during the listing appears twice.
     let (mut seen, mut scheduled) = (HashSet::new(), 0);
-    let targets = read_each(&client, queue, |name| {
+    let targets = read_each(&client, queue, Scope::All, |name| {
         let mut query = MessageQuery {
             state: Some(MessageState::Delayed),
             filter: filter.clone(),
@@ -226,8 +238,9 @@ impl BulkAction<'_> {
             && held.ready_dead_letters > 0
         {
             notice(&format!(
-                "{queue} holds {} that died in other queues; `trellis queues redrive {queue}` returns them",
-                message_count(held.ready_dead_letters)
+                "{queue} holds {} that died in other queues; `trellis queues redrive {word}` returns them",
+                message_count(held.ready_dead_letters),
+                word = shell_word(queue)
             ));
         }
         let Some(limit) = subset.limit else {
@@ -239,7 +252,7 @@ impl BulkAction<'_> {
             return self.apply(queue, &subset.ids, selection, confirm, common);
         };
         let mut left = limit as usize;
-        let targets = read_each(&client, queue, |name| {
+        let targets = read_each(&client, queue, Scope::All, |name| {
             let ids = self.first_dead_letters(&client, name, &filter, left)?;
             left -= ids.len();
             Ok(ids)
@@ -352,7 +365,7 @@ impl BulkAction<'_> {
 
     fn applies_to(self, message: &Message) -> bool {
         let is_in_flight = message.lease_ends_in_ms.is_some();
-        !is_in_flight && (self.verb != Verb::Redrive || message.died.is_some())
+        (self.in_flight || !is_in_flight) && (self.verb != Verb::Redrive || message.died.is_some())
     }
 
     /// Applies the action to `ids`, or to `selection` if there are none.
@@ -379,7 +392,7 @@ impl BulkAction<'_> {
             ids,
             all: false,
             to: self.target.map(str::to_owned),
-            in_flight: false,
+            in_flight: self.in_flight,
         }
     }
 
@@ -394,12 +407,33 @@ impl BulkAction<'_> {
             return self.preview(queue, ids, common);
         }
         let client = common.connect()?;
+        let name = queue_name(queue)?;
+        // After a retry or a redrive, a message that is in flight may have been changed first.
+        let removes = matches!(self.verb, Verb::Delete | Verb::Move);
+        let targets = (removes && ids.len() <= BULK_MESSAGES_MAX)
+            .then(|| Targets::look_up(&client, &name, ids));
         let done = self.change(&client, queue, ids)?;
         self.report(&client, done, ids.len() as u64, common);
-        if self.verb == Verb::Delete && done < ids.len() as u64 {
+        if done == ids.len() as u64 {
+            return Ok(());
+        }
+        if let Some(targets) = targets {
+            targets.explain_skipped(|id| self.remedy_in_flight(queue, id));
+        }
+        if self.verb == Verb::Delete {
             mention_failed_jobs(&client, queue, "dismiss", " ID");
         }
         Ok(())
+    }
+
+    fn remedy_in_flight(self, queue: &str, id: &str) -> String {
+        let (queue, id) = (shell_word(queue), shell_word(id));
+        match self.verb {
+            Verb::Delete => format!("`trellis queues purge {queue} {id} --in-flight` deletes it"),
+            _ => format!(
+                "run `trellis queues pause {queue}`, and try again when its delivery has ended"
+            ),
+        }
     }
 
     /// Applies the action to `ids`, and returns the number of messages that it has changed.
@@ -470,23 +504,37 @@ impl BulkAction<'_> {
         let names = match pattern.strip_suffix('*') {
             None => vec![pattern.to_owned()],
             Some(prefix) => (all_queues(client, prefix)?.into_iter())
-                .filter(|queue| queue.ready + queue.delayed + queue.dead + queue.buried > 0)
+                .filter(|queue| {
+                    let at_rest = queue.ready + queue.delayed + queue.dead + queue.buried;
+                    at_rest > 0 || (self.in_flight && queue.in_flight > 0)
+                })
                 .map(|queue| queue.name)
                 .filter(|name| self.target != Some(name))
                 .collect(),
         };
+        // A selection without a state does not count the messages in flight.
+        let mut parts = vec![selection.clone()];
+        if self.in_flight && selection.state.is_none() {
+            parts.push(NewSelection {
+                state: Some(MessageState::InFlight),
+                ..selection.clone()
+            });
+        }
         let mut selections = Vec::new();
         for name in names {
             let queue = queue_name(&name)?;
-            let found = match client
-                .call(&SelectMessages::request(queue.clone(), selection.clone()))
-            {
-                // A plain tube disappears when it becomes empty.
-                Err(error) if error.has_code(Code::QueueNotFound) && name != pattern => continue,
-                response => response?.parse()?,
-            };
-            if found.count > 0 || found.at_least.is_some() {
-                selections.push((queue, found));
+            for part in &parts {
+                let request = SelectMessages::request(queue.clone(), part.clone());
+                let found = match client.call(&request) {
+                    // A plain tube disappears when it becomes empty.
+                    Err(error) if error.has_code(Code::QueueNotFound) && name != pattern => {
+                        continue;
+                    }
+                    response => response?.parse()?,
+                };
+                if found.count > 0 || found.at_least.is_some() {
+                    selections.push((queue.clone(), found));
+                }
             }
         }
         Ok(selections)
@@ -505,6 +553,10 @@ impl BulkAction<'_> {
         if selections.is_empty() {
             suggest_names(&client, queue, selection.filter.name.as_deref(), str::eq);
         }
+        let skips_in_flight = self.verb == Verb::Delete && !self.in_flight;
+        if selections.is_empty() && skips_in_flight && selection.state.is_none() {
+            mention_in_flight(&client, queue);
+        }
         if selections.is_empty() && !confirm.dry_run {
             self.report(&client, 0, 0, common);
             return client.require_all_shards();
@@ -512,7 +564,8 @@ impl BulkAction<'_> {
         let count = selections.iter().map(|(_, found)| found.count).sum();
         let is_partial = selections.iter().any(|(_, found)| found.at_least.is_some());
         let more = if is_partial { "more than " } else { "" };
-        let names: Vec<_> = selections.iter().map(|(name, _)| name.as_str()).collect();
+        let mut names: Vec<_> = selections.iter().map(|(name, _)| name.as_str()).collect();
+        names.dedup();
         let queues = if names.is_empty() {
             queue.to_owned()
         } else {

@@ -10,7 +10,11 @@ use trellis_api::{
 };
 use trellis_types::TubeName;
 
-use super::{args::State, hints::mention_failed_jobs, patterns::print_each};
+use super::{
+    args::State,
+    hints::mention_failed_jobs,
+    patterns::{Scope, print_each},
+};
 use crate::{
     args::CommonArgs,
     client::{Client, ClientError, Response},
@@ -24,10 +28,15 @@ pub(super) fn list(pattern: &str, state: State, common: &CommonArgs) -> Result<(
         Some(state) => count_messages(&client, queue, state),
         None => client.call(&ListFailureCauses::request(queue.clone(), ())),
     };
+    let scope = match state {
+        State::Failed => Scope::FailedJobs,
+        _ => Scope::All,
+    };
     let nothing = format!("{pattern} has no messages in this state");
     print_each(
         &client,
         pattern,
+        scope,
         common,
         read,
         |_, found| format_causes(found),

@@ -11,6 +11,7 @@ use trellis_api::{
     settings::{ChangedSettings, Exhausted, Settings},
     sqs::SqsSettings,
 };
+use trellis_types::shell_word;
 
 use super::{
     from_body::format_samples,
@@ -22,8 +23,9 @@ use crate::{
     client::{Client, ClientError, Response, queue_name},
     confirm::{ConfirmArgs, accept_loss, confirmed},
     exit::{Exit, Failure},
-    output::{notice, print, setting_change, setting_text, shell_word},
+    output::{notice, print, setting_change, setting_text},
     preflight::{Impact, all_settings, dead_letter_order, preview, supports_failed_history},
+    slips::check_new_names,
     sqs_attributes::SQS,
 };
 
@@ -203,12 +205,13 @@ impl<'a> Plan<'a> {
             planned.insert(name.clone(), None);
             dead_letter_queue = Some(name.as_str());
         }
+        let mut new_names = Vec::from_iter(dead_letter_queue);
         for name in names {
-            let before = client
-                .queue(name)?
-                .as_ref()
-                .map(all_settings)
-                .unwrap_or_default();
+            let existing = client.queue(name)?;
+            if existing.is_none() {
+                new_names.push(name);
+            }
+            let before = existing.as_ref().map(all_settings).unwrap_or_default();
             if only_new && !before.is_null() {
                 return Err(already_exists_error(name));
             }
@@ -224,6 +227,9 @@ impl<'a> Plan<'a> {
             dead_letter_order(client, &planned)
                 .map_err(|error| missing_dead_letter_queue(client, error, args))?;
         }
+        check_new_names(client, &new_names, |other| {
+            args.dead_letter_queue.as_deref() == Some(other) || planned.contains_key(other)
+        });
         Ok(Self {
             client,
             changes: change.settings,

@@ -1,16 +1,20 @@
 //! `trellis queues pull`, `ack` and `fail`.
 
+use serde_json::value::RawValue;
 use trellis_api::{
     Operation as _,
     delivery::{Fail, Lease, Pull, Settle, SettleStatus},
+    messages::Message,
     routes::{PullMessages, SettleMessages},
 };
+use trellis_types::is_unprintable;
 
 use super::tables::body_line;
 use crate::{
     args::CommonArgs,
     client::queue_name,
     exit::{Exit, Failure},
+    output::notice,
 };
 
 /// Runs `trellis queues pull`, which prints the lease ID and the body of each message.
@@ -25,10 +29,41 @@ pub(super) fn pull(
     common.print(&response, |pulled| {
         let lines = pulled.messages.iter().map(|message| {
             let lease = message.lease_id.as_deref().unwrap_or_default();
-            format!("{lease} {}\n", body_line(message))
+            format!("{lease} {}\n", worker_line(message))
         });
         lines.collect()
     })
+}
+
+/// Returns the body on one line, for a worker in a shell script. JSON keeps its value. If any other
+/// body has to be altered, a notice says so.
+fn worker_line(message: &Message) -> String {
+    let bytes = message.exact_body().unwrap_or_default();
+    if let Ok(json) = serde_json::from_slice::<&RawValue>(&bytes) {
+        return json_line(json.get());
+    }
+    let line = body_line(message);
+    if line.as_bytes() != bytes {
+        notice(&format!(
+            "{} is printed with unprintable characters replaced; for its exact bytes, use --json or `trellis worker`",
+            message.id
+        ));
+    }
+    line
+}
+
+/// In valid JSON, tabs and line breaks occur only between tokens, and all other unprintable
+/// characters only within strings.
+fn json_line(json: &str) -> String {
+    let mut line = String::with_capacity(json.len());
+    for character in json.chars() {
+        match character {
+            '\t' | '\n' | '\r' => line.push(' '),
+            _ if is_unprintable(character) => line += &format!(r"\u{:04x}", u32::from(character)),
+            _ => line.push(character),
+        }
+    }
+    line
 }
 
 /// Runs `trellis queues ack`.

@@ -21,7 +21,7 @@ use super::{
     copies::{FullKeys, Originals, has_body, is_key_full},
     hints::suggest_names,
     keys::read_full_keys,
-    patterns::{change_each, read_each},
+    patterns::{Scope, change_each, read_each},
     search::{for_each_match, read_page},
     tally::Tally,
 };
@@ -94,7 +94,7 @@ impl<'a> Plan<'a> {
             needs_confirmation: limit.is_none(),
         };
         let mut left = limit.map(|limit| limit as usize);
-        read_each(client, pattern, |queue| {
+        read_each(client, pattern, Scope::FailedJobs, |queue| {
             let ids = left
                 .as_mut()
                 .map(|left| oldest_ids(client, verb, queue, query, left, &mut plan.full_keys))
@@ -129,7 +129,7 @@ impl<'a> Plan<'a> {
             full_keys: FullKeys::default(),
             needs_confirmation: false,
         };
-        read_each(client, pattern, |queue| {
+        read_each(client, pattern, Scope::FailedJobs, |queue| {
             let selection = FailedJobSelection {
                 expired: true,
                 dry_run: true,

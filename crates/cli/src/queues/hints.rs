@@ -4,32 +4,52 @@
 use std::collections::BTreeSet;
 
 use trellis_api::{Operation as _, routes::ListNames};
+use trellis_types::shell_word;
 
 use super::patterns::{all_queues, expand_pattern};
 use crate::{
     client::{Client, queue_name},
-    output::{failed_job_count, notice, shell_word},
+    output::{failed_job_count, message_count, notice},
 };
 
 /// The most queues that are scanned for similar names, and the most names that are suggested.
 const SCANNED_QUEUES_MAX: usize = 10;
 const SUGGESTIONS_MAX: usize = 5;
 
+/// The failures of one queue, or of all that match a pattern.
+#[derive(Default)]
+struct FailureCounts {
+    failed_jobs: u64,
+    expired_jobs: u64,
+    /// Buried messages, and those in dead-letter queues. Early releases report only the former.
+    dead_letters: u64,
+    /// The dead letters that a single queue holds for others. A pattern counts them at their source.
+    held_for_others: u64,
+}
+
+impl FailureCounts {
+    fn read(client: &Client, pattern: &str) -> Self {
+        let mut counts = Self::default();
+        if let Some(prefix) = pattern.strip_suffix('*') {
+            for queue in all_queues(client, prefix).iter().flatten() {
+                counts.failed_jobs += queue.failed_jobs;
+                counts.expired_jobs += queue.expired_failed_jobs;
+                counts.dead_letters += queue.dead.max(queue.buried);
+            }
+        } else if let Ok(Some(queue)) = client.queue(pattern) {
+            counts.failed_jobs = queue.failed_jobs;
+            counts.expired_jobs = queue.expired_failed_jobs;
+            counts.dead_letters = queue.dead.max(queue.buried);
+            counts.held_for_others = queue.ready_dead_letters;
+        }
+        counts
+    }
+}
+
 /// If the queues of `pattern` have failed jobs, suggests running `command` for them. This is called
 /// after a command for dead letters, which does not cover failed jobs.
 pub(super) fn mention_failed_jobs(client: &Client, pattern: &str, command: &str, flags: &str) {
-    let count: u64 = match pattern.strip_suffix('*') {
-        Some(prefix) => all_queues(client, prefix)
-            .iter()
-            .flatten()
-            .map(|queue| queue.failed_jobs)
-            .sum(),
-        None => client
-            .queue(pattern)
-            .ok()
-            .flatten()
-            .map_or(0, |queue| queue.failed_jobs),
-    };
+    let count = FailureCounts::read(client, pattern).failed_jobs;
     if count > 0 {
         let (jobs, queue) = (failed_job_count(count), shell_word(pattern));
         notice(&format!(
@@ -38,26 +58,42 @@ pub(super) fn mention_failed_jobs(client: &Client, pattern: &str, command: &str,
     }
 }
 
-/// Reports the expired failed jobs of the queues of `pattern`, which no search can find.
-pub(super) fn mention_expired_jobs(client: &Client, pattern: &str) {
-    let count: u64 = match pattern.strip_suffix('*') {
-        Some(prefix) => all_queues(client, prefix)
-            .iter()
-            .flatten()
-            .map(|queue| queue.expired_failed_jobs)
-            .sum(),
-        None => client
-            .queue(pattern)
-            .ok()
-            .flatten()
-            .map_or(0, |queue| queue.expired_failed_jobs),
-    };
-    if count > 0 {
-        let jobs = failed_job_count(count);
-        let queue = shell_word(pattern);
+/// Reports the failures of the queues of `pattern` that a list of failed jobs leaves out.
+pub(super) fn mention_other_failures(client: &Client, pattern: &str) {
+    let counts = FailureCounts::read(client, pattern);
+    let queue = shell_word(pattern);
+    if counts.dead_letters > 0 {
+        let jobs = match counts.dead_letters {
+            1 => "1 dead letter or buried job".to_owned(),
+            count => format!("{count} dead letters or buried jobs"),
+        };
+        notice(&format!(
+            "this does not cover the {jobs} of {queue}: use `trellis queues dead-letters {queue}`"
+        ));
+    }
+    if counts.held_for_others > 0 {
+        let messages = message_count(counts.held_for_others);
+        notice(&format!(
+            "{pattern} holds {messages} that died in other queues: use `trellis queues dead-letters`"
+        ));
+    }
+    if counts.expired_jobs > 0 {
+        let jobs = failed_job_count(counts.expired_jobs);
         notice(&format!(
             "{jobs} of {queue} expired from history and cannot be listed: check your framework, \
              and then run `trellis queues dismiss {queue} --expired`"
+        ));
+    }
+}
+
+/// Names the flag that a deletion needs, after it has found nothing in a queue with running jobs.
+pub(super) fn mention_in_flight(client: &Client, queue: &str) {
+    if let Ok(Some(found)) = client.queue(queue)
+        && found.in_flight > 0
+    {
+        let messages = message_count(found.in_flight);
+        notice(&format!(
+            "this does not cover the {messages} in flight: add --in-flight"
         ));
     }
 }

@@ -9,14 +9,14 @@ use trellis_api::{
     routes::ListKeys,
     stats::{KeyQuery, KeySort, Keys},
 };
-use trellis_types::TubeName;
+use trellis_types::{TubeName, shell_word};
 
-use super::patterns::print_each;
+use super::patterns::{Scope, print_each};
 use crate::{
     args::CommonArgs,
     client::{Client, ClientError},
     exit::Failure,
-    output::{align_columns, message_count, one_line, optional_cell, shell_word, value_text},
+    output::{align_columns, message_count, one_line, optional_cell, value_text},
 };
 
 /// Arguments of `trellis queues keys`.
@@ -86,7 +86,15 @@ pub(super) fn list(args: &KeysArgs) -> Result<(), Failure> {
     let format =
         |_: &TubeName, found: Keys| (!found.keys.is_empty()).then(|| format_keys(&found, args));
     let nothing = "no message has a key; see --key-from of `trellis queues set`, but first run `trellis tubes convert` for a plain tube";
-    print_each(&client, &args.queue, &args.common, read, format, nothing)
+    print_each(
+        &client,
+        &args.queue,
+        Scope::All,
+        &args.common,
+        read,
+        format,
+        nothing,
+    )
 }
 
 fn format_keys(found: &Keys, args: &KeysArgs) -> String {

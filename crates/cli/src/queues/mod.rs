@@ -25,6 +25,7 @@ mod search;
 mod send;
 mod series;
 mod settings;
+mod skipped;
 mod tables;
 mod tally;
 mod tubes;
@@ -174,9 +175,10 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
         QueuesCommand::Purge {
             queue,
             ids,
+            in_flight,
             filter,
             confirm,
             common,
-        } => purge(&queue, &ids, &filter, &confirm, &common),
+        } => purge(&queue, &ids, in_flight, &filter, &confirm, &common),
     }
 }

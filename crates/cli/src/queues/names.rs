@@ -4,7 +4,7 @@ use std::{cmp::Reverse, iter::once};
 
 use trellis_api::{Operation as _, names::JobNames, routes::ListNames};
 
-use super::patterns::print_each;
+use super::patterns::{Scope, print_each};
 use crate::{
     args::CommonArgs,
     exit::Failure,
@@ -16,6 +16,7 @@ pub(super) fn list(pattern: &str, common: &CommonArgs) -> Result<(), Failure> {
     print_each(
         &client,
         pattern,
+        Scope::All,
         common,
         |queue| client.call(&ListNames::request(queue.clone(), ())),
         |_, found| (!found.names.is_empty()).then(|| format_names(&found)),

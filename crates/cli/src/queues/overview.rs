@@ -9,7 +9,7 @@ use trellis_api::{
 };
 
 use super::{
-    patterns::{all_queues, change_each, expand_pattern, print_each, read_pages},
+    patterns::{Scope, all_queues, change_each, expand_pattern, print_each, read_pages},
     settings::{format_settings, retry_summary},
 };
 use crate::{
@@ -63,6 +63,7 @@ pub(super) fn stats(queue: &str, common: &CommonArgs) -> Result<(), Failure> {
     print_each(
         &client,
         queue,
+        Scope::All,
         common,
         |queue| client.call(&ShowStats::request(queue.clone(), ())),
         |_, stats| Some(format_stats(stats)),

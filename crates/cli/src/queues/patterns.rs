@@ -93,15 +93,40 @@ pub(super) fn change_each<T>(
     Ok(())
 }
 
-/// Returns the result of `read` for one queue, or for each that matches a pattern.
+/// Which of the queues that match a pattern a command has to ask. Each costs a request, and a
+/// cluster may have thousands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    DeadLetters,
+    FailedJobs,
+}
+
+impl Scope {
+    pub(super) fn includes(self, queue: &QueueSummary) -> bool {
+        match self {
+            Self::All => true,
+            Self::DeadLetters => queue.dead + queue.buried > 0,
+            Self::FailedJobs => {
+                // A release that does not report `keeps_history` may not count failed jobs either.
+                let is_counted = queue.keeps_history.is_some();
+                !is_counted || queue.failed_jobs + queue.expired_failed_jobs > 0
+            }
+        }
+    }
+}
+
+/// Returns the result of `read` for one queue, or for each in `scope` that matches a pattern.
 pub(super) fn read_each<T>(
     client: &Client,
     pattern: &str,
+    scope: Scope,
     mut read: impl FnMut(&TubeName) -> Result<T, ClientError>,
 ) -> Result<Vec<(TubeName, T)>, Failure> {
     let names = match pattern.strip_suffix('*') {
         Some(prefix) => all_queues(client, prefix)?
             .into_iter()
+            .filter(|queue| scope.includes(queue))
             .map(|queue| queue.name)
             .collect(),
         None => vec![pattern.to_owned()],
@@ -124,13 +149,14 @@ pub(super) fn read_each<T>(
 pub(super) fn print_each<T: DeserializeOwned>(
     client: &Client,
     pattern: &str,
+    scope: Scope,
     common: &CommonArgs,
     read: impl FnMut(&TubeName) -> Result<Response<T>, ClientError>,
     format: impl Fn(&TubeName, T) -> Option<String>,
     nothing: &str,
 ) -> Result<(), Failure> {
     let (mut text, mut all) = (String::new(), BTreeMap::new());
-    for (queue, response) in read_each(client, pattern, read)? {
+    for (queue, response) in read_each(client, pattern, scope, read)? {
         if queue.as_str() == pattern {
             return common.print(&response, |found| {
                 format(&queue, found).unwrap_or_else(|| format!("{nothing}\n"))

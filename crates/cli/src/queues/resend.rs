@@ -14,7 +14,7 @@ use super::{
     failed_jobs::{Plan, Verb},
     hints::suggest_names,
     job_ids::locate,
-    patterns::{change_each, read_each},
+    patterns::{Scope, change_each, read_each},
     search::for_each_match,
     tally::Tally,
 };
@@ -88,7 +88,7 @@ fn resend_failed(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Res
     // Scripts read `already_resent` from the output. The service skips retried jobs without
     // counting them, so count them here.
     let mut already_resent = 0;
-    read_each(client, &args.queue, |queue| {
+    read_each(client, &args.queue, Scope::All, |queue| {
         for_each_match(client, queue.as_str(), query.clone(), |message| {
             let resolution = message.finished.and_then(|exit| exit.resolution);
             already_resent += u64::from(resolution == Some(Resolution::Retried));
@@ -101,7 +101,7 @@ fn resend_failed(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Res
 }
 
 fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Result<(), Failure> {
-    let found = read_each(client, &args.queue, |queue| {
+    let found = read_each(client, &args.queue, Scope::All, |queue| {
         Originals::find(client, queue, query, None)
     })?;
     let (mut tally, mut total, mut names) = (Tally::default(), 0, Vec::new());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use trellis_api::{fields::parse_id, history::SearchQuery};
-use trellis_types::{JobId, TubeName};
+use trellis_types::{JobId, TubeName, shell_word};
 
 use super::{
     args::{DismissArgs, PeriodArgs, RetryArgs, RetryState, SubsetArgs},
@@ -19,7 +19,7 @@ use crate::{
     client::{Client, ClientError},
     confirm::ConfirmArgs,
     exit::{Exit, Failure},
-    output::{notice, shell_word, value_text},
+    output::{notice, value_text},
 };
 
 pub(super) fn retry(args: &RetryArgs) -> Result<(), Failure> {

@@ -9,15 +9,16 @@ use trellis_api::{
     history::{Coverage, SearchQuery, SearchResults},
     job::is_name_for,
     messages::{Message, MessageState},
+    queues::QueueSummary,
     routes::SearchMessages,
 };
-use trellis_types::GroupId;
+use trellis_types::{GroupId, shell_word};
 
 use super::{
     args::{PageArgs, SearchArgs},
-    hints::{mention_expired_jobs, suggest_names},
+    hints::{mention_other_failures, suggest_names},
     pages::Extent,
-    patterns::all_queues,
+    patterns::{Scope, all_queues},
     tables::{failed_job_table, message_table},
 };
 use crate::{
@@ -41,6 +42,9 @@ pub(super) struct CombinedResults {
     without_body: usize,
     /// The coverage of each queue that was searched.
     histories: BTreeMap<String, Coverage>,
+    /// The queues that were not asked, because their counts show that nothing can match.
+    #[serde(skip)]
+    skipped: Vec<QueueSummary>,
     /// The shards that did not respond, whose queues were not searched.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     silent_groups: Vec<GroupId>,
@@ -199,7 +203,7 @@ pub(super) fn print_results(
             let coverage = if is_live_only {
                 String::new()
             } else {
-                format_coverage(&found.histories)
+                format_coverage(&found)
             };
             let text = format_results(
                 tables,
@@ -222,7 +226,7 @@ pub(super) fn print_results(
         text
     });
     if lists_failed_jobs && !common.json {
-        mention_expired_jobs(&client, name);
+        mention_other_failures(&client, name);
     }
     if is_empty && !common.json {
         suggest_names(&client, name, job_name.as_deref(), is_name_for);
@@ -270,15 +274,21 @@ fn search_queues(
             format!("invalid cursor {cursor:?} for a search of several queues"),
         )
     })?;
-    let mut names: Vec<String> = all_queues(client, prefix)?
+    let scope = match query.list.state {
+        Some(MessageState::Dead) => Scope::DeadLetters,
+        _ if query.only_unresolved => Scope::FailedJobs,
+        _ => Scope::All,
+    };
+    let (included, skipped): (Vec<_>, Vec<_>) = all_queues(client, prefix)?
         .into_iter()
-        .filter(|queue| {
-            query.list.state != Some(MessageState::Dead) || queue.dead + queue.buried > 0
-        })
-        .map(|queue| queue.name)
-        .collect();
+        .partition(|queue| scope.includes(queue));
+    let mut names: Vec<String> = included.into_iter().map(|queue| queue.name).collect();
     names.sort();
-    let (mut results, mut live) = (CombinedResults::default(), HashSet::new());
+    let mut results = CombinedResults {
+        skipped,
+        ..CombinedResults::default()
+    };
+    let mut live = HashSet::new();
     for name in names.into_iter().filter(|name| name.as_str() >= first) {
         let Some(rest) = extent.after(results.messages.len()) else {
             results.next = Some(format!("{name}:"));
@@ -327,29 +337,31 @@ fn format_results(
     text += coverage;
     // The cursor of several queues contains a name, which may have characters that a shell
     // interprets.
-    text.extend(next.map(|next| {
-        if next.contains(':') {
-            format!("next page: --cursor '{next}'\n")
-        } else {
-            format!("next page: --cursor {next}\n")
-        }
-    }));
+    text.extend(next.map(|next| format!("next page: --cursor {}\n", shell_word(next))));
     text
 }
 
 /// Says which finished messages a search of several queues cannot have found.
-fn format_coverage(histories: &BTreeMap<String, Coverage>) -> String {
-    let mut text = format!("queues searched: {}\n", histories.len());
+fn format_coverage(results: &CombinedResults) -> String {
+    let CombinedResults {
+        histories, skipped, ..
+    } = results;
+    let mut text = format!("queues searched: {}\n", histories.len() + skipped.len());
     let since = histories
         .values()
         .filter_map(|history| history.complete_since.as_ref());
     if let Some(since) = since.max() {
         text += &format!("in those that keep history, it is complete since {since} or earlier\n");
     }
-    let missing: Vec<&str> = (histories.iter())
+    let mut missing: Vec<&str> = (histories.iter())
         .filter(|(_, history)| history.suspended || history.complete_since.is_none())
         .map(|(name, _)| name.as_str())
         .collect();
+    let without_history = skipped
+        .iter()
+        .filter(|queue| queue.keeps_history == Some(false));
+    missing.extend(without_history.map(|queue| queue.name.as_str()));
+    missing.sort_unstable();
     if !missing.is_empty() {
         let (named, others) = missing.split_at(missing.len().min(NAMED_QUEUES_MAX));
         text += &format!("finished messages are not kept in {}", named.join(", "));

@@ -7,7 +7,7 @@ use trellis_api::{
 };
 use trellis_types::TubeName;
 
-use super::patterns::print_each;
+use super::patterns::{Scope, print_each};
 use crate::{args::CommonArgs, exit::Failure, output::table::align_columns};
 
 /// The number of numeric columns. The last column holds a maximum, and the others hold sums.
@@ -27,7 +27,15 @@ pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(),
         let note = "a plain tube counts only sent, done and ready; see `trellis tubes convert`\n";
         Some(format_series(series, is_plain) + if is_plain { note } else { "" })
     };
-    print_each(&client, queue, common, read, format, "no matching queues")
+    print_each(
+        &client,
+        queue,
+        Scope::All,
+        common,
+        read,
+        format,
+        "no matching queues",
+    )
 }
 
 /// Formats the series as a table. Steps without events are omitted, because a week has 168 steps.

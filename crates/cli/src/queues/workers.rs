@@ -10,7 +10,7 @@ use trellis_api::{
 };
 use trellis_types::TubeName;
 
-use super::patterns::print_each;
+use super::patterns::{Scope, print_each};
 use crate::{
     args::CommonArgs,
     exit::Failure,
@@ -41,6 +41,7 @@ pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Re
     print_each(
         &client,
         &pattern,
+        Scope::All,
         common,
         read_queue,
         |_, found| format_workers(&found),

@@ -8,7 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use base64::{DecodeError, Engine as _, engine::general_purpose::STANDARD};
 use trellis_api::{
     messages::Message,
     trace::{TRACEPARENT, is_traceparent},
@@ -57,7 +56,7 @@ impl Script {
         renew_interval: Duration,
         renew: impl Fn() -> bool,
     ) -> Outcome {
-        let body = match body_bytes(message) {
+        let body = match message.exact_body() {
             Ok(body) => body,
             Err(error) => return Outcome::Failed(format!("cannot read the body: {error}")),
         };
@@ -120,16 +119,6 @@ impl Script {
                 Outcome::Failed(failure_text(status, &tail))
             }
         }
-    }
-}
-
-/// Returns the bytes of the body. Earlier releases return JSON in `body` even if base64 is
-/// requested.
-fn body_bytes(message: &Message) -> Result<Vec<u8>, DecodeError> {
-    match (&message.body, &message.body_base64) {
-        (Some(json), _) => Ok(json.get().into()),
-        (None, Some(encoded)) => STANDARD.decode(encoded),
-        (None, None) => Ok(Vec::new()),
     }
 }
 

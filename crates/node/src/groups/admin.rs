@@ -16,7 +16,7 @@ use trellis_rpc::pb::{
     self,
     group_change_request::{self, GroupChange},
 };
-use trellis_types::{GroupId, TubeName, limits};
+use trellis_types::{GroupId, TubeName, limits, shell_word};
 
 use super::{
     adopt::{
@@ -339,7 +339,8 @@ async fn place(
         let owner = check_forced_placement(context, &table, &pattern, &to).await?;
         remaining_step = format!(
             "; its jobs in shard {owner} wait until you have emptied the tube, or deleted the queue, and run \
-             `trellis tubes place '{pattern}' --group {owner}`"
+             `trellis tubes place {word} --group {owner}`",
+            word = shell_word(&pattern)
         );
     }
     rules.push(RoutingRule {

@@ -19,7 +19,7 @@ use trellis_queue::{
         HistoryView, MessageExit, MessageView, Phase,
     },
 };
-use trellis_types::{Seconds, Timestamp, TubeName};
+use trellis_types::{Seconds, Timestamp, TubeName, shell_word};
 
 use super::identity;
 use crate::{calendar::Calendar, messages::render};
@@ -190,7 +190,8 @@ pub(super) fn coverage(
     let suspended = history.is_some_and(|history| history.is_suspended);
     let summary = match &since {
         None => format!(
-            "{queue} keeps no history, so finished messages cannot be found; `trellis tubes convert {queue}` enables it for a plain tube, and `trellis queues set {queue} --history 24h` for a managed queue"
+            "{queue} keeps no history, so finished messages cannot be found; `trellis tubes convert {word}` enables it for a plain tube, and `trellis queues set {word} --history 24h` for a managed queue",
+            word = shell_word(queue)
         ),
         Some(_) if suspended => format!(
             "the history of {queue} is suspended for lack of disk space, so finished messages are not kept"

@@ -95,7 +95,44 @@ fn tail(text: &str, bytes: usize) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use trellis_api::causes::{cause_of, group_similar, has_cause, without_query};
+
     use super::*;
+
+    /// Texts whose cuts fall into characters of every length, and near every kind of whitespace.
+    fn error_texts() -> impl Strategy<Value = String> {
+        let piece = prop_oneof![
+            "[a-fé注😀 \n\u{a0}\u{2003}0-9:\"'()/.#=-]{1,12}",
+            "\\PC{1,4}",
+            Just(" (Connection: mysql, SQL: ".to_owned()),
+            Just("Traceback (most recent call last):\n".to_owned()),
+            Just("HTTP 503".to_owned()),
+        ];
+        (
+            prop::collection::vec(piece, 0..60),
+            prop_oneof![4 => Just(1), 1 => 1..80_usize],
+        )
+            .prop_map(|(pieces, count)| pieces.concat().repeat(count))
+    }
+
+    proptest! {
+        #[test]
+        fn any_error_is_cut_to_its_limit_and_has_a_cause(error in error_texts(), trace in error_texts()) {
+            let shortened = [shorten_error(error.clone()), shorten_message(&error)];
+            let causes = shortened.each_ref().map(|text| cause_of(text));
+            for (text, cause) in shortened.iter().zip(&causes) {
+                prop_assert!(text.len() <= ERROR_BYTES_MAX);
+                prop_assert!(has_cause(text, cause));
+                prop_assert!(without_query(cause.clone()).len() <= cause.len());
+            }
+            let groups = group_similar(&causes.each_ref().map(String::as_str));
+            prop_assert_eq!(groups.iter().map(|(_, members)| members.len()).sum::<usize>(), 2);
+            if let Some(response) = full_error(&error, &trace) {
+                prop_assert!(response.full_error.len() <= FULL_ERROR_BYTES_MAX);
+            }
+        }
+    }
 
     #[test]
     fn a_long_error_leaves_room_for_its_trace() {

@@ -12,7 +12,7 @@ use trellis_queue::{
     Feature, Machine,
     managed::{Policy, QueueError, SetQueue},
 };
-use trellis_types::{TubeName, limits};
+use trellis_types::{TubeName, limits, shell_word};
 
 use super::{settings::ATTEMPTS_MAX, share::claim_tube};
 use crate::{auth::access::Caller, context::Context, local::LocalQueues};
@@ -73,9 +73,10 @@ fn objection(name: &TubeName, policy: &Policy) -> Option<String> {
         return None;
     }
     Some(format!(
-        "queue {name} {}: run `trellis queues set '{name}' {}`",
+        "queue {name} {}: run `trellis queues set {word} {}`",
         faults.join(" and "),
-        flags.join(" ")
+        flags.join(" "),
+        word = shell_word(name)
     ))
 }
 
@@ -141,7 +142,8 @@ fn queues_max(machine: &Machine, caller: &Caller, name: &TubeName) -> Result<u64
         let detail = format!(
             "{name} stays a plain tube, because {cause}: exclude tubes that exist for each customer \
              (TRELLIS_CONVERT_EXCLUDE in the PHP package) and delete their queues, or run \
-             `trellis tubes convert '{name}'`, which has no such limit"
+             `trellis tubes convert {word}`, which has no such limit",
+            word = shell_word(name)
         );
         Problem::new(Code::ConversionLimit, detail)
     };

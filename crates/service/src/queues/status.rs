@@ -19,7 +19,7 @@ use trellis_queue::{
         QueueActivity, QueueError, QueueView, Resolution,
     },
 };
-use trellis_types::{Timestamp, TubeName};
+use trellis_types::{Timestamp, TubeName, shell_word};
 
 use self::{backlog::backlog_status, workers::Workers};
 use crate::{
@@ -292,7 +292,8 @@ fn refused_report_status(tube: &TubeName, observed: &Observations) -> Option<Que
     observed.has_refused_report.then(|| {
         let detail = format!(
             "Workers reported failures within the last hour, which a plain tube cannot record. \
-             Look for them in your framework, and run `trellis tubes convert '{tube}'`."
+             Look for them in your framework, and run `trellis tubes convert {word}`.",
+            word = shell_word(tube)
         );
         new_status(QueueCondition::UnrecordedFailures, true, detail)
     })

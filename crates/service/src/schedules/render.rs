@@ -1,6 +1,8 @@
 //! Converts stored schedules to API schedules.
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::value::RawValue;
+use trellis_api::embedding::embed;
 use trellis_api::{
     Problem,
     schedules::{LastStatus, Missed, Schedule, schedule_queue_name},
@@ -37,14 +39,17 @@ pub(super) fn schedule(
         .as_ref()
         .filter(|diagnosis| diagnosis.has_failed && local.has(Feature::FailedScheduleStatus))
         .map(|_| LastStatus::Failed);
-    let body = serde_json::from_slice(&schedule.message.body());
+    let body = schedule.message.body();
+    let embedded = embed(&body);
+    let needs_bytes = embedded.as_ref().is_none_or(|found| found.is_altered);
     Schedule {
         name: name.to_owned(),
         cron,
         zone,
         at,
         queue: schedule.queue.clone(),
-        body: body.unwrap_or_else(|_| RawValue::NULL.to_owned()),
+        body: embedded.map_or_else(|| RawValue::NULL.to_owned(), |found| found.json),
+        body_base64: needs_bytes.then(|| STANDARD.encode(&body)),
         priority: schedule.message.priority,
         missed: match schedule.missed {
             trellis_push::MissedRunPolicy::Once => Missed::Once,

@@ -12,7 +12,7 @@ use trellis_api::{
 use trellis_queue::managed::{self, Dedup, DedupMode, Message, QueuePosition, SendOutcome};
 use trellis_service::hash;
 use trellis_tls::sha256;
-use trellis_types::{Priority, limits};
+use trellis_types::{Priority, limits, shell_word};
 
 use super::{
     batch::{Batch, BatchResult, check_ids},
@@ -196,7 +196,7 @@ impl NewMessage {
             if has_fifo_name(&queue.name) && !queue.is_fifo() {
                 return Err(invalid(format!(
                     "the queue does not keep the order of message groups; convert it with `trellis queues set {} --sqs`",
-                    queue.name
+                    shell_word(&queue.name)
                 )));
             }
         }

@@ -10,7 +10,7 @@ use trellis_api::{
     tokens::Access,
 };
 use trellis_queue::managed::{ManagedView, SetQueue};
-use trellis_types::TubeName;
+use trellis_types::{TubeName, shell_word};
 
 use super::{
     attributes::{self, Attribute},
@@ -96,8 +96,7 @@ fn check_matches_existing(
     }
     if let Some(mismatch) = mismatch(name, &existing.policy) {
         return Err(Kind::QueueNameExists.error(format!(
-            "the queue already exists and {mismatch}; convert it with `trellis queues set {name} --sqs`"
-        )));
+            "the queue already exists and {mismatch}; convert it with `trellis queues set {word} --sqs`", word = shell_word(name))));
     }
     let differs = |attribute_name: &str| {
         Kind::QueueNameExists.error(format!(

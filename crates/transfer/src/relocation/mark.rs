@@ -10,9 +10,8 @@ use trellis_api::admin::{GroupsOverview, ListedRule};
 use trellis_cli::{
     client::ClientError,
     exit::{Exit, Failure},
-    output::shell_word,
 };
-use trellis_types::{GroupId, limits::TUBE_NAME_BYTES_MAX, manual_link};
+use trellis_types::{GroupId, limits::TUBE_NAME_BYTES_MAX, manual_link, shell_word};
 
 use super::remote::{Remote, temporary};
 

@@ -18,7 +18,7 @@ use trellis_api::{
     settings::ChangedSettings,
 };
 use trellis_cli::{
-    client::{Client, ClientError, Response},
+    client::{Client, ClientError, Response, with_api_port},
     exit::{Exit, Failure},
     interrupt::interrupt_flag,
     output::notice,
@@ -47,7 +47,7 @@ pub(super) struct Remote {
 impl Remote {
     pub(super) fn connect(args: &RelocateArgs) -> Result<Self, Failure> {
         Ok(Self {
-            api: Client::new(&args.api, &args.admin.credentials)?,
+            api: Client::new(&with_api_port(&args.api), &args.admin.credentials)?,
             admin: args.admin.connect()?,
             interrupt_flag: None,
         })

@@ -3,7 +3,7 @@
 use std::{env, time::Duration};
 
 use trellis_api::{Code, tokens::Access};
-use trellis_cli::client::{Client, Credentials};
+use trellis_cli::client::{Client, Credentials, with_api_port};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::server::Target;
@@ -42,7 +42,8 @@ pub(crate) fn find_for(
         Ok(Reply::NotFound | Reply::UnknownCommand)
     );
     let connect = |address: &str, is_trusted: bool| {
-        let api = Client::new(address.trim(), credentials).map_err(|failure| failure.message)?;
+        let api =
+            Client::new(&with_api_port(address), credentials).map_err(|failure| failure.message)?;
         match api.queue(marker.as_str()) {
             Ok(None) if lacks_marker => Err(client
                 .refusal(Access::Produce, &"trellis-import-*", "recognize its API")

@@ -13,6 +13,7 @@ use trellis_store::compose_backup;
 use trellis_types::{
     JobId, Timestamp, TubeName,
     limits::{BODY_BYTES_MAX, JOB_ID_MAX},
+    shell_word,
 };
 use trellis_wire::binlog::{LoggedJob, State};
 
@@ -110,7 +111,8 @@ pub(crate) fn write(
         );
     }
     print(&format!(
-        "{text}create a cluster from it with `trellis restore {name}`\n"
+        "{text}create a cluster from it with `trellis restore {word}`\n",
+        word = shell_word(&name)
     ));
     Ok(())
 }

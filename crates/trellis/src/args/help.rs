@@ -1,6 +1,6 @@
 //! Adds to the derived `--help` what clap cannot derive: groups of commands, and examples.
 
-use std::fmt::Write as _;
+use std::{ffi::OsString, fmt::Write as _};
 
 use clap::{
     Command, CommandFactory as _,
@@ -95,18 +95,23 @@ fn with_examples(command: Command, path: &str) -> Command {
     ))
 }
 
-/// Replaces clap's tip for a command that was given the address flag of the other port. The flags
-/// cannot be aliases, because the ports serve different routes.
-pub(crate) fn explain_port(mut error: clap::Error) -> clap::Error {
-    let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg) else {
-        return error;
+/// Replaces clap's tip for a flag that comes before its subcommand, or that is the address flag of
+/// the other port. Those two flags cannot be aliases, because the ports serve different routes.
+pub(crate) fn explain_flag(mut error: clap::Error, arguments: &[OsString]) -> clap::Error {
+    let flag = match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(flag))) => flag.as_str(),
+        _ => return error,
     };
-    let tip = match (error.kind(), flag.as_str()) {
-        (ErrorKind::UnknownArgument, "--addr") => {
-            "--addr is the admin port; commands for queues and jobs take the HTTP API in --api"
+    let tip = match flag {
+        _ if precedes_subcommand(flag, arguments) => {
+            format!("put {flag} after the subcommand, at the end of the command line")
         }
-        (ErrorKind::UnknownArgument, "--api") => {
-            "--api is the HTTP API; cluster commands take the admin port in --addr"
+        "--addr" => {
+            "--addr is the admin port; commands for queues and jobs take the HTTP API in --api"
+                .to_owned()
+        }
+        "--api" => {
+            "--api is the HTTP API; cluster commands take the admin port in --addr".to_owned()
         }
         _ => return error,
     };
@@ -116,6 +121,27 @@ pub(crate) fn explain_port(mut error: clap::Error) -> clap::Error {
         ContextValue::StyledStrs(vec![tip.into()]),
     );
     error
+}
+
+/// Whether `flag` stands where a subcommand is expected, and one of the subcommands accepts it.
+fn precedes_subcommand(flag: &str, arguments: &[OsString]) -> bool {
+    let root = command();
+    let mut current = &root;
+    for argument in arguments.iter().skip(1) {
+        match current.find_subcommand(argument) {
+            Some(child) => current = child,
+            None => break,
+        }
+    }
+    let long = flag.trim_start_matches('-');
+    current.get_subcommands().any(|child| accepts(child, long))
+}
+
+fn accepts(command: &Command, long: &str) -> bool {
+    command
+        .get_arguments()
+        .any(|flag| flag.get_long() == Some(long))
+        || command.get_subcommands().any(|child| accepts(child, long))
 }
 
 #[cfg(test)]
@@ -197,7 +223,8 @@ mod tests {
             ("trellis status --api=node:11303", "in --addr"),
         ] {
             let error = command().try_get_matches_from(line.split(' '));
-            let message = explain_port(error.expect_err(line)).to_string();
+            let arguments: Vec<_> = line.split(' ').map(OsString::from).collect();
+            let message = explain_flag(error.expect_err(line), &arguments).to_string();
             assert!(message.contains(tip), "{message}");
         }
     }

@@ -77,7 +77,7 @@ pub(crate) enum TubesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Delete jobs, except reserved ones.
+    /// Delete jobs. Reserved ones are skipped without --in-flight.
     #[command(aliases = ["purge"])]
     Clear {
         /// Tube name, or a pattern such as 'mail.*'.
@@ -85,6 +85,9 @@ pub(crate) enum TubesCommand {
         /// Act only on the jobs with these IDs or UUIDs, without asking for confirmation.
         #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels", "name", "text", "error", "cause"])]
         ids: Vec<String>,
+        /// Also delete reserved jobs. Their workers are not interrupted.
+        #[arg(long, conflicts_with = "state")]
+        in_flight: bool,
         #[command(flatten)]
         filter: FilterArgs,
         #[command(flatten)]

@@ -35,9 +35,10 @@ pub(super) fn run(command: TubesCommand) -> Result<(), Failure> {
         TubesCommand::Clear {
             tube,
             ids,
+            in_flight,
             filter,
             confirm,
             common,
-        } => queues::purge(&tube, &ids, &filter, &confirm, &common),
+        } => queues::purge(&tube, &ids, in_flight, &filter, &confirm, &common),
     }
 }

@@ -1,0 +1,50 @@
+//! Deleting jobs that a worker holds.
+
+use super::Shell;
+
+/// Returns a shell whose queue `mail` has `msg_1` in flight and `msg_2` ready.
+fn with_running_job() -> Shell {
+    let shell = Shell::new();
+    shell.ok("queues create mail --processing-timeout 1h");
+    shell.ok("queues send mail 1");
+    shell.ok("queues pull mail");
+    shell.ok("queues send mail 2");
+    shell
+}
+
+fn ready_and_in_flight(shell: &Shell) -> [Option<u64>; 2] {
+    let queue = shell.get("mail");
+    ["ready", "in_flight"].map(|state| queue[state].as_u64())
+}
+
+#[test]
+fn each_skipped_id_gets_its_reason_and_remedy() {
+    let shell = with_running_job();
+    shell
+        .run("queues move mail msg_1 --to default", "")
+        .expect_exit(0, "msg_1 is in flight");
+    let notices = shell.ok("queues purge mail msg_1 msg_2 msg_9").err;
+    assert!(
+        notices.contains("`trellis queues purge mail msg_1 --in-flight`"),
+        "{notices}"
+    );
+    assert!(notices.contains("msg_9 does not exist"), "{notices}");
+    assert!(!notices.contains("msg_2"), "{notices}");
+    shell.prints("queues purge mail --yes", "add --in-flight");
+    assert_eq!(ready_and_in_flight(&shell), [Some(0), Some(1)]);
+}
+
+#[test]
+fn a_flag_or_a_state_includes_running_jobs() {
+    for (line, deleted, ready) in [
+        ("queues purge mail msg_1 --in-flight", "1 message", 1),
+        ("tubes clear mail --state reserved --yes", "1 message", 1),
+        ("queues purge ma* --in-flight --yes", "2 messages", 0),
+    ] {
+        let shell = with_running_job();
+        shell.prints(&format!("{line} --dry-run"), &format!("delete {deleted}"));
+        assert_eq!(ready_and_in_flight(&shell), [Some(1), Some(1)]);
+        assert_eq!(shell.ok(line).out, format!("deleted: {deleted}\n"));
+        assert_eq!(ready_and_in_flight(&shell), [Some(ready), Some(0)]);
+    }
+}

@@ -1,0 +1,80 @@
+//! Input that is valid but probably a mistake gets a notice, and the command still runs.
+
+use std::fs;
+
+use super::Shell;
+
+#[test]
+fn a_short_period_without_a_unit_is_questioned_and_applied() {
+    let shell = Shell::new();
+    for line in [
+        "queues create mail --retention 7",
+        "queues set mail --history 7",
+        "queues set mail --failed-history 7",
+        "tubes convert thumbnails --history 7",
+    ] {
+        assert!(shell.ok(line).err.contains("write 7d"), "{line}");
+    }
+    assert_eq!(shell.get("mail")["settings"]["retention_s"], 7);
+    for period in ["7s", "3600"] {
+        let line = format!("queues set mail --retention {period}");
+        assert!(!shell.ok(&line).err.contains("no unit"), "{line}");
+    }
+    for (setting, is_questioned) in [
+        ("retention = 7", true),
+        ("history_s = \"7\"", true),
+        ("retention = \"7d\"", false),
+    ] {
+        let file = format!("[[queues.consumers]]\nqueue = \"reports\"\n{setting}\n");
+        fs::write(shell.path("trellis.toml"), file).expect("a file");
+        let notices = shell.ok("apply trellis.toml").err;
+        assert_eq!(
+            notices.contains("trellis.toml:3"),
+            is_questioned,
+            "{notices}"
+        );
+    }
+}
+
+#[test]
+fn a_new_name_near_an_existing_one_is_pointed_out() {
+    let shell = Shell::new();
+    shell.ok("queues create emails");
+    let file = "[[queues.consumers]]\nqueue = \"emials\"\n";
+    fs::write(shell.path("trellis.toml"), file).expect("a file");
+    for line in [
+        "queues create emials --dry-run",
+        "tubes convert emials --dry-run",
+        "apply trellis.toml --dry-run",
+        "queues set emials --max-retries 10",
+    ] {
+        assert!(
+            shell.ok(line).err.contains("emails already exists"),
+            "{line}"
+        );
+    }
+    assert_eq!(shell.get("emials")["settings"]["max_retries"], 10);
+    for line in [
+        "queues set emials --max-retries 9",
+        "queues create tenant-1",
+        "queues create tenant-2",
+    ] {
+        assert_eq!(shell.ok(line).err, "", "{line}");
+    }
+}
+
+#[test]
+fn a_flag_before_its_subcommand_is_explained() {
+    let shell = Shell::new();
+    for line in [
+        "--api 127.0.0.1:1 queues list",
+        "queues --api=127.0.0.1:1 list",
+        "--addr 127.0.0.1:1 status",
+        "--token-file token status",
+    ] {
+        shell.run(line, "").expect_exit(64, "after the subcommand");
+    }
+    shell
+        .run("member list --api 127.0.0.1:1", "")
+        .expect_exit(64, "admin port in --addr");
+}
