@@ -30,7 +30,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from k8s import changes, disasters, failures, installations, previous, proxies, shards, sidecar, teams
+from k8s import changes, disasters, failures, installations, previous, proxies, quick_start, shards, sidecar, teams
 from k8s.clients import Load, no_http_errors, report_loads, start_loads
 from k8s.commands import CheckError
 from k8s.release import Release, machines, namespace, volumes_can_grow
@@ -68,6 +68,8 @@ PLANNED: set[Test] = {
     changes.scaled,
 }
 STANDALONE: list[Test] = [
+    quick_start.readme,
+    quick_start.manual,
     installations.two_machines,
     installations.tainted_machine,
     installations.api_locked,

@@ -27,9 +27,9 @@ class Terminal:
             helm() {{ command {os.environ.get("HELM", "helm")} {namespace} "$@"; }}
             \n{for_release(script, self.release.name)}"""
 
-    def run(self, script: str) -> None:
-        """Every command must succeed."""
-        run("sh", "-ec", self._with_setup(script))
+    def run(self, script: str) -> str:
+        """Every command must succeed. Returns their output."""
+        return run("sh", "-ec", self._with_setup(script))
 
     def expect_refusal(self, reason: str, script: str) -> None:
         """The script must fail without deleting a volume. As in a terminal, only its own `&&` stops it."""

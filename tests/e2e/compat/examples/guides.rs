@@ -49,7 +49,6 @@ fn new_cluster(shell: &Shell) -> Process {
 
 fn readme(shell: &Shell) {
     let mut page = Page::read("README.md");
-    page.next("any node"); // The diagram.
     // `make run` builds the binary and then executes `trellis local`.
     page.next("make run");
     let _cluster = new_cluster(shell);
@@ -63,6 +62,7 @@ fn readme(shell: &Shell) {
     page.run(shell, "queues set emails");
     let settings = &shell.queue("emails")["settings"];
     assert_eq!(settings["dead_letter_queue"], "failed");
+    page.next("helm install"); // `make k8s-check` runs this block.
     page.finish();
 }
 
@@ -101,10 +101,6 @@ fn worker_guide(shell: &Shell) {
             "python" => {
                 shell.write("worker.py", code);
                 r#""$BUILD_CACHE/clients/python/bin/python" -u worker.py"#
-            }
-            "javascript" => {
-                shell.write("worker.js", code);
-                r#"NODE_PATH="$BUILD_CACHE/clients/javascript/node_modules" node worker.js"#
             }
             other => panic!("cannot run a worker in {other:?}"),
         };
