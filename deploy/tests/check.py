@@ -151,8 +151,8 @@ def check_versions():
     sidecar = re.search(r"image: \S+/trellis:(.*)$", SIDECAR.read_text(), re.M)[1]
     versions = {"version in Chart.yaml": chart["version"], "appVersion in Chart.yaml": chart["appVersion"], "VERSION in Dockerfile": image,
                 f"the image's tag in {SIDECAR.name}": sidecar}
-    for page in sorted((DEPLOY.parent / "docs/operations").glob("*.md")):
-        for match in re.finditer(r"(?:trellis[_:]|image\.tag=)(\d+\.\d+\.\d+)", page.read_text()):
+    for page in [DEPLOY.parent / "README.md", DEPLOY / "Dockerfile", *sorted((DEPLOY.parent / "docs/operations").glob("*.md"))]:
+        for match in re.finditer(r"(?:trellis[_:-]|image\.tag=)(\d+\.\d+\.\d+)", page.read_text()):
             versions[f"the version of {match[0]} in {page.name}"] = match[1]
     for what, found in versions.items():
         if found != wanted:
