@@ -301,7 +301,8 @@ impl LiveImport<'_> {
             // An error of the source ends these retries, because the reservations are lost with it.
             let connect = || {
                 let connected = Target::connect(to);
-                // This comes second, because a slow connection attempt may outlast the jobs' TTR.
+                // A slow connection attempt may outlast the jobs' TTR. Touching them after it
+                // drops those that a worker may have taken meanwhile, so they are not copied.
                 match source.keep_reserved(batch) {
                     Ok(()) => connected.map(Ok),
                     Err(source_error) => Ok(Err(source_error)),

@@ -404,8 +404,8 @@ fn late_arrivals_are_copied_and_do_not_replace_the_settings() {
     shell.ok("queues send a.mail 2");
     shell.ok("tubes clear blocker --yes");
     Outcome::wait_for(blocker).expect_exit(0, "now belongs");
-    // The command may have requested its placement just before it died. That request holds back
-    // puts until it is rolled back, and this one waits behind it.
+    // The killed move may have requested the tenant's placement, which holds back the tenant's puts
+    // until it is rolled back. Placements run one at a time, so placing `blocker` waits for that.
     shell.ok("tubes place blocker --group 1");
     shell.ok("queues set a.mail --max-retries 1 --processing-timeout 60");
     shell.ok("tubes put a.mail 3 --ttr 60");

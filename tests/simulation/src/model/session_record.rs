@@ -67,9 +67,10 @@ impl SessionRecord {
 
     /// Checks that no command after `index` has taken effect, so that this one may be repeated.
     ///
-    /// A pending claim has changed nothing, but its result is older than the repeated command. For
-    /// example, reserve #0 can now get the job for which delete #1 was to get `NOT_FOUND`. The
-    /// claim therefore counts as never applied.
+    /// The exception is `pending_claim`: a command, such as a delete, that found its job reserved
+    /// by another session and still waits. It has changed nothing, and repeating the earlier
+    /// command can change its result. For example, reserve #0 can now get the job for which
+    /// delete #1 was to get `NOT_FOUND`. The waiting command therefore counts as never applied.
     fn check_repeat(&mut self, session: SessionId, index: usize) -> Result<(), String> {
         if let Some(claim) = self.pending_claim.take() {
             self.outcomes.remove(&claim);

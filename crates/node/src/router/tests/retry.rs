@@ -99,7 +99,8 @@ fn a_put_that_waited_behind_a_reserve_is_retried_in_the_new_group() {
 
 #[test]
 fn a_job_does_not_wait_behind_a_repeated_reserve() {
-    // After two seconds, a job from another group is confirmed before it is delivered.
+    // The router confirms a job from another group before it delivers it, but only if the reserve
+    // is older than `TRUSTED_AGE_MAX` (2 s). The two waits cover both cases.
     for waited_ms in [0, 60_000] {
         let (mut fixture, producer, worker) = worker_without_access_to_jobs(1);
         fixture.send(worker, [Request::Reserve, RESERVE_FOR_5_S]);

@@ -195,7 +195,8 @@ mod nightly {
             jobs.put_each_state(survivor, "mail");
             second.lose_disk();
             third.lose_disk();
-            // An empty node that has run before the recovery needs the rebuild of step 6.
+            // An empty node that has run before the recovery must be rebuilt afterwards, as step 6
+            // of the procedure `recover-from-a-survivor` in `backup.md` says.
             second.start();
             survivor.stop();
 

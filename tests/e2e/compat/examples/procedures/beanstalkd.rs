@@ -22,7 +22,8 @@ fn start_beanstalkd() -> Machine {
     machine
 }
 
-/// Starts the cluster of the guide, whose nodes have their names as hosts on the machine `old`.
+/// Starts three nodes, and adds their names to `/etc/hosts` on `old`, the beanstalkd machine. The
+/// guide's commands can then reach a node as `trellis-0`, for example.
 fn three_nodes(old: &Machine) -> [Machine; 3] {
     let nodes = cluster([1, 2, 3]);
     for node in &nodes {

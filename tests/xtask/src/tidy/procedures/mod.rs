@@ -86,7 +86,8 @@ fn test_code(tree: &Tree) -> String {
         .collect()
 }
 
-/// Reports the tests that read an unknown procedure, because most of them run only at night.
+/// Reports the tests that read a procedure that the manual does not have. Such a test would fail,
+/// but most of them run only at night, so CI would not notice.
 fn check_readers(tree: &Tree, names: &BTreeSet<&str>, findings: &mut Vec<Finding>) {
     let tests = tree.with_suffix(".rs");
     for file in tests.filter(|file| file.path.starts_with("tests/e2e/")) {

@@ -20,8 +20,8 @@ use crate::cluster::{
     world::World,
 };
 
-/// Within this time, the leader learns of a voter's damage, and an earlier scrub becomes too old to
-/// answer a request.
+/// Within this time, the leader learns of a voter's damage. A node's last scrub also becomes so old
+/// that a request to verify its data starts a new scrub, instead of returning the last result.
 const SETTLING_MS: u64 = 3_000;
 
 fn start_all(world: &mut World) {
