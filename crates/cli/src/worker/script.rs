@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn the_body_is_passed_unchanged() {
-        let body = |field| body_bytes(&message(field)).expect("a body");
+        let body = |field| message(field).exact_body().expect("a body");
         assert_eq!(
             body(r#""body":{"n": 12345678901234567890}"#),
             br#"{"n": 12345678901234567890}"#
