@@ -46,10 +46,10 @@ def test_commands(local: Cluster, tmp_path: Path, cli: str) -> None:
     assert queue_names(local.client(), "") == {"orders", "orders-dead", "events.fifo", "invoices"}
 
 
-def test_boto3_and_celery(local: Cluster, tmp_path: Path) -> None:
-    for example in blocks("python"):
-        run(local, tmp_path, sys.executable, "-c", example, variables=NO_ENDPOINT)
-    assert [message_count(local.client(), queue) for queue in ("orders", "celery")] == [1, 1]
+def test_boto3(local: Cluster, tmp_path: Path) -> None:
+    [example] = blocks("python")
+    run(local, tmp_path, sys.executable, "-c", example, variables=NO_ENDPOINT)
+    assert message_count(local.client(), "orders") == 1
 
 
 def test_sqs_consumer(local: Cluster, tmp_path: Path) -> None:

@@ -9,16 +9,18 @@ use std::{
     thread,
 };
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
 use trellis_testkit::{
     process::{clean_command, trellis_binary},
     repository_path, wait_until,
 };
 
-/// Runs before each script. `cache.sh` locates the client libraries.
+/// Runs before each script. `cache.sh` locates the client libraries. An AWS SDK must use neither
+/// the user's configuration nor the instance metadata service.
 const PROFILE: &str = r#". "$TESTS/scripts/cache.sh"
 export PATH="$PWD:$PATH" CURL_HOME="$PWD" no_proxy=127.0.0.1
+export AWS_EC2_METADATA_DISABLED=true AWS_CONFIG_FILE=/dev/null AWS_SHARED_CREDENTIALS_FILE=/dev/null
 . ./variables"#;
 
 /// `bash -e` ignores a failure before the last `&&` of a chain, and goes on to the next line.
@@ -149,6 +151,11 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn output(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    /// Suspends the script's first process, but not its children.
+    pub(super) fn suspend(&self) {
+        kill_process(Pid::from_child(&self.child), Signal::STOP).expect("the process exists");
     }
 
     pub(super) fn wait_for_output(&self, expected: &str) {

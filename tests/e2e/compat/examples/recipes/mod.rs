@@ -1,7 +1,9 @@
 //! Follows each page of `docs/recipes`. The workers must also survive the failure of every node.
 
+mod celery;
 mod fates;
 mod laravel;
+mod node;
 mod supervisor;
 mod symfony;
 
@@ -18,6 +20,9 @@ const CURRENT_PHP: &str = "$BUILD_CACHE/frameworks/bin/php";
 /// The command for a cluster in which only requests through a load balancer need a token.
 const CLUSTER_WITH_TOKENS: &str = "trellis local --set api_auth=remote --set body_bytes_max=1MiB";
 
+/// With `exec`, suspending the script stops `trellis local` from restarting nodes.
+const CLUSTER: &str = "exec trellis local";
+
 #[test]
 fn python() {
     in_namespace(
@@ -25,14 +30,20 @@ fn python() {
         || (),
         |shell| {
             let mut page = Page::read("docs/recipes/python.md");
-            let _cluster = start_cluster(shell, "trellis local");
+            let cluster = start_cluster(shell, CLUSTER);
             link_program(shell, "python", "$BUILD_CACHE/clients/python/bin/python");
             shell.run(&page.next("queues set"));
             page.save(shell, "cluster.py");
             page.save(shell, "producer.py");
             page.run(shell, "python producer.py");
             page.save(shell, "worker.py");
-            run_worker(shell, page, "python worker.py", "python producer.py");
+            run_worker(
+                shell,
+                &cluster,
+                page,
+                "python worker.py",
+                "python producer.py",
+            );
         },
     );
 }
@@ -41,14 +52,14 @@ fn python() {
 fn go() {
     in_namespace("recipes::go", download_go_modules, |shell| {
         let mut page = Page::read("docs/recipes/go.md");
-        let _cluster = start_cluster(shell, "trellis local");
+        let cluster = start_cluster(shell, CLUSTER);
         shell.run(r#"cp "$TESTS"/clients/go/go.{mod,sum} ."#);
         shell.run(&page.next("queues set"));
         page.save(shell, "cluster.go");
         page.save(shell, "main.go");
         shell.run(r#"go vet . && test -z "$(gofmt -l *.go)""#);
         page.run(shell, "go build");
-        run_worker(shell, page, "./mailer", "./mailer");
+        run_worker(shell, &cluster, page, "./mailer", "./mailer");
     });
 }
 
@@ -133,22 +144,49 @@ fn link_program(shell: &Shell, name: &str, path: &str) {
 
 /// Runs the page's last example, a worker, through the failure of each node and of one message.
 /// `producer` is a command that takes an address.
-fn run_worker(shell: &Shell, mut page: Page, expected: &str, producer: &str) {
+fn run_worker(shell: &Shell, cluster: &Process, mut page: Page, expected: &str, producer: &str) {
     let _worker = run_through_crashes(shell, &mut page, expected, producer);
     page.finish();
     assert_dead_letter(shell, producer);
+    assert_reported_without_first_node(shell, cluster, "emails", producer);
 }
 
 fn run_through_crashes(shell: &Shell, page: &mut Page, expected: &str, producer: &str) -> Process {
     let worker = shell.spawn("worker", &page.next(expected));
     page.wait_for_output(&worker);
+    crash_each_node(shell, &worker, producer);
+    worker
+}
+
+fn crash_each_node(shell: &Shell, worker: &Process, producer: &str) {
     for node in 0..3 {
         crash(shell, node, || {
             shell.run(&format!("{producer} {node}@example.com"));
             worker.wait_for_output(&format!("sent mail to {node}@example.com"));
         });
     }
-    worker
+}
+
+/// Kills the first node for good, makes a job fail, and waits until the CLI lists its error.
+fn assert_reported_without_first_node(
+    shell: &Shell,
+    cluster: &Process,
+    queue: &str,
+    producer: &str,
+) {
+    cluster.suspend();
+    shell.run("kill -9 $(cat trellis-data/node-0/pid); export TRELLIS_API=127.0.0.1:11313");
+    shell.run(&format!("{producer} stranger"));
+    // For dead letters, the first command only suggests the second.
+    let list = format!("trellis queues failed {queue}; trellis queues dead-letters {queue}");
+    wait_until("the error in a list of failures", || {
+        let listed = shell.try_run(&list)?;
+        if listed.contains("invalid address: stranger") {
+            Ok(())
+        } else {
+            Err(listed)
+        }
+    });
 }
 
 /// Kills a node, runs `meanwhile`, and waits until the node has restarted.
