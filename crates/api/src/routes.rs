@@ -591,8 +591,8 @@ routes! {
     /// [...]}`. It replies `{"batch": 1}` to acknowledge all messages, or
     /// `{"batch": 1, "retry": ["41.1"]}` to fail some. With `"error"`, all messages that are not
     /// listed in `"ack"` fail. `"encoding": "base64"` in the subscription returns exact bodies.
-    /// After `queue_not_found`, the node closes the connection with code 1001 once that queue exists
-    /// or belongs to another shard, unless the worker has subscribed to it again.
+    /// After `queue_not_found`, the node closes the connection with code 1001 once that queue
+    /// exists or belongs to another shard, unless the worker has subscribed to it again.
     Work((), (), ()) -> () {
         get "/v1/work", Consume on AnyQueue at AllGroups as Scan;
         work(tag = "messages", params(WorkerName))

@@ -23,7 +23,8 @@ struct FailureCounts {
     expired_jobs: u64,
     /// Buried messages, and those in dead-letter queues. Early releases report only the former.
     dead_letters: u64,
-    /// The dead letters that a single queue holds for others. A pattern counts them at their source.
+    /// The dead letters that a single queue holds for others. A pattern counts them at their
+    /// source.
     held_for_others: u64,
 }
 

@@ -18,8 +18,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// How long a queue that has been seen may be missing. `tubes relocate` deletes and recreates it, and
-/// waits up to a minute for a failed node in between.
+/// How long a queue that has been seen may be missing. `tubes relocate` deletes and recreates it,
+/// and waits up to a minute for a failed node in between.
 const MISSING_QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What `queue_not_found` means for a request.

@@ -7,8 +7,9 @@
 //!
 //! A member is *dead* if it is not active and has no open incarnation, so that it cannot be serving
 //! clients. A voter is *active* while it serves clients, and a learner while it reports. A drained
-//! voter is not active, but still *votes*. A learner with the name of a dead voter is that voter's *replacement*. One joint change
-//! promotes the replacement and removes the dead voter, so the number of voters stays the same.
+//! voter is not active, but still *votes*. A learner with the name of a dead voter is that voter's
+//! *replacement*. One joint change promotes the replacement and removes the dead voter, so the
+//! number of voters stays the same.
 //!
 //! Invariants:
 //! - A name is given to a new ID only if every member with that name is dead.
@@ -43,7 +44,8 @@ pub(crate) struct MemberView {
     /// Whether the member takes part in replication, and is not excluded for low disk space.
     pub stores: bool,
     /// Whether the member has just sent a report. A learner may have no incarnation yet, and must
-    /// not vote before it has reported its disk space, or the leader would refuse puts until it has.
+    /// not vote before it has reported its disk space, or the leader would refuse puts until it
+    /// has.
     pub reports: bool,
     /// Whether the member's process responds, as a learner's does before it reports.
     pub runs: bool,
@@ -443,8 +445,8 @@ impl ClusterView {
                 .any(|other| other.name == dead.name && !self.is_voter(other.id) && is_ready(other))
     }
 
-    /// Whether the member is active or still has an open incarnation, and so may be serving clients.
-    /// Otherwise it is dead.
+    /// Whether the member is active or still has an open incarnation, and so may be serving
+    /// clients. Otherwise it is dead.
     fn may_be_alive(&self, id: NodeId) -> bool {
         let member = self.member_view(id);
         let is_active = if self.is_voter(id) {

@@ -35,8 +35,8 @@ pub(super) fn receive(
     Ok(reader)
 }
 
-/// Writes a current copy of the tubes of `pattern` in `group` to `path`, which it replaces. An older
-/// node sends the whole shard. Neither counts as the shard's latest backup in the metrics.
+/// Writes a current copy of the tubes of `pattern` in `group` to `path`, which it replaces. An
+/// older node sends the whole shard. Neither counts as the shard's latest backup in the metrics.
 pub(crate) fn save_tubes(
     admin: &Client,
     group: GroupId,

@@ -19,8 +19,8 @@ pub(super) enum Fill {
     /// Up to the 80% at which `TrellisMemoryFilling` fires. The rest is for the other tenants.
     ///
     /// Each of the `other_moves` into the shard may still bring jobs that the shard does not count
-    /// yet, and one of them may fill it to 80%. The others then share the next 10%: beside two other
-    /// moves, this one may take 5%.
+    /// yet, and one of them may fill it to 80%. The others then share the next 10%: beside two
+    /// other moves, this one may take 5%.
     WithHeadroom { other_moves: u64 },
     /// All of it, because a move that has begun to delete can only go on.
     Completely,

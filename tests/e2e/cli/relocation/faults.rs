@@ -1,5 +1,5 @@
-//! Moves a large tenant under producers and workers of each kind, and kills the command or a node at
-//! a random point. The test's own records say which jobs must exist.
+//! Moves a large tenant under producers and workers of each kind, and kills the command or a node
+//! at a random point. The test's own records say which jobs must exist.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

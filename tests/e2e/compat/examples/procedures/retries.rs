@@ -1,4 +1,5 @@
-//! Retrying dead letters and failed jobs: `tubes.md` and `investigating-queues.md`.
+//! Retrying dead letters and failed jobs, and deleting a running one: `tubes.md`,
+//! `investigating-queues.md` and `TrellisQueueFailing.md`.
 
 use std::fs;
 
@@ -97,5 +98,26 @@ fn retries_affect_only_the_selected_jobs() {
         );
         assert_contains(&counts(&owner, "mail"), "ready 2, ");
         unselected.assert_kept(&owner);
+    });
+}
+
+#[test]
+fn a_running_job_is_deleted_through_either_shard() {
+    let test = "retries::a_running_job_is_deleted_through_either_shard";
+    with_machines(test, || {
+        let machines = two_shards();
+        let tube = TubeName::parse(b"mail").expect("a valid name");
+        let mut worker = Client::for_tube(machines[0].address(), &tube).expect("a client");
+        worker.put("innocent", 0).expect("a put");
+        for machine in &machines {
+            let job = worker.put("poison", 0).expect("a put");
+            worker.request(&Request::ReserveJob(job)).expect("a reply");
+            let procedure = Procedure::read("delete-a-running-job")
+                .with("QUEUE", "mail")
+                .with("ID", &job.to_string());
+            assert_contains(&machine.run(procedure.script()), "poison");
+            machine.run(procedure.script());
+            assert_contains(&counts(machine, "mail"), "ready 1, in flight 0");
+        }
     });
 }
