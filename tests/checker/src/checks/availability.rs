@@ -58,6 +58,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         };
         if let Some(bound) = context.latest_end()
             && was_open_at > bound
+            && !context.has_no_server(bound)
         {
             report(bound, "a reserve did not end at its timeout");
         }
@@ -89,6 +90,12 @@ impl Context<'_> {
             && !self.had(DisturbanceKind::PlannedStop, stalled_from, failed_at)
             && self.run.stalls_of(self.groups).postpone(stalled_from) >= failed_at;
         is_overloaded || self.had(DisturbanceKind::Fault, failed_at, failed_at)
+    }
+
+    /// Whether the request got no reply because its node's machine had lost power by `time`.
+    fn has_no_server(&self, time: Nanos) -> bool {
+        let connection = &self.run.connections[&self.op.connection];
+        matches!(self.op.outcome, Outcome::Unknown(_)) && self.run.has_lost_power(connection, time)
     }
 
     /// Returns when a reserve with a timeout must have ended. A fault at that time postpones it

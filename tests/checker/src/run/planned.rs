@@ -10,7 +10,7 @@ use super::{
     fault::{Effect, Fault},
     recovery_time,
 };
-use crate::{history::Nanos, workload::schedule::SCHEDULE};
+use crate::{Connection, history::Nanos, workload::schedule::SCHEDULE};
 
 /// The numbers of the planned operations that stop no node: frequent snapshots, the placement of a
 /// tube, and a transfer of leadership.
@@ -71,6 +71,21 @@ impl Run {
         }
         disturbances.sort_by_key(|disturbance| disturbance.from);
         disturbances
+    }
+
+    /// Whether the machine at the other end of a direct connection lost power while it was open, up
+    /// to `time`. Nothing closes such a connection, so a client that only waits never hears of it.
+    pub(crate) fn has_lost_power(&self, connection: &Connection, time: Nanos) -> bool {
+        const POWER_CUT: u32 = 31;
+        self.faults.iter().any(|fault| {
+            let names_node = fault
+                .nodes
+                .iter()
+                .any(|node| connection.direct_node() == Some(node));
+            fault.number == POWER_CUT
+                && names_node
+                && (connection.opened_at..=time).contains(&fault.from)
+        })
     }
 
     fn is_unhealthy(&self, fault: &Fault) -> bool {

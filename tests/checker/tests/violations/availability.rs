@@ -11,6 +11,7 @@ const SIGTERM: u32 = 8;
 const ROLLING_RESTART: u32 = 43;
 const CLIENT_CUT: u32 = 16;
 const FREEZE: u32 = 6;
+const POWER_CUT: u32 = 31;
 const TRANSFER: u32 = 67;
 
 /// Returns a history in which `n2` has a fault and then restarts, between 1 s and 4 s.
@@ -83,5 +84,24 @@ fn a_reserve_ends_at_its_timeout_or_after_the_pause_that_a_stop_or_fault_explain
     let mut unanswered = Fixture::new();
     unanswered
         .abandoned_op(1, 500, 9_000, reserve(1))
+        .assert_violates(I26);
+}
+
+#[test]
+fn only_a_power_cut_of_its_own_node_leaves_a_reserve_without_a_reply() {
+    let unanswered = |fault, node| {
+        let mut fixture = Fixture::new();
+        fixture
+            .abandoned_op(1, 500, 30_000, reserve(1))
+            .fault_of(fault, &[node], 1_000, 1_500);
+        fixture
+    };
+    unanswered(POWER_CUT, "n1").assert_passes();
+    unanswered(POWER_CUT, "n2").assert_violates(I26);
+    unanswered(FREEZE, "n1").assert_violates(I26);
+
+    let mut late = Fixture::new();
+    late.op(1, 500, 30_000, reserve(1), Reply::TimedOut)
+        .fault_of(POWER_CUT, &["n1"], 1_000, 1_500)
         .assert_violates(I26);
 }
