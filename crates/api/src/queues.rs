@@ -225,6 +225,11 @@ pub struct QueueSummary {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = bool, required = false)]
     pub keeps_history: Option<bool>,
+    /// Whether `failed_jobs` covers all of its history. It does not if history is suspended, or has
+    /// records from below feature level 6. Omitted by earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = bool, required = false)]
+    pub counts_all_failed_jobs: Option<bool>,
     /// Messages that are due, including those held back by their key, a pause or a limit.
     pub ready: u64,
     /// Messages that are not yet due.

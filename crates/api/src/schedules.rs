@@ -153,7 +153,7 @@ pub struct Schedule {
     /// The target queue.
     pub queue: String,
     /// The message body. Half of a surrogate pair is replaced with U+FFFD, and a body with more
-    /// than 500 levels of nesting with `null`.
+    /// than 500 levels of nesting with a note. Sending that text back keeps the stored body.
     #[schema(value_type = Value)]
     pub body: Box<RawValue>,
     /// The exact bytes of the body, if `body` was altered.

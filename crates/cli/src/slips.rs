@@ -7,6 +7,9 @@ use crate::{client::Client, output::notice};
 /// A shorter period without a unit was probably meant in hours or days.
 const PLAUSIBLE_PERIOD_MIN_S: u32 = 3_600;
 
+/// The most pages of the list of queues that are searched for a similar name.
+pub(crate) const NAME_PAGES_MAX: usize = 10;
+
 /// The settings that discard data after a period.
 pub(crate) const PERIODS: [&str; 3] = ["retention", "history", "failed_history"];
 
@@ -51,17 +54,30 @@ pub(crate) fn check_new_names(
     if new_names.is_empty() {
         return;
     }
-    let mut existing = client.names_for_hints();
-    existing.retain(|name| !is_also_used(name));
+    let (existing, _) = client.names_for_hints(NAME_PAGES_MAX);
     for name in new_names {
-        let candidates = existing
-            .iter()
-            .filter(|other| !differ_only_in_digits(name, other));
-        if let Some(near) = nearest_name(name, candidates) {
-            notice(&format!(
-                "{name} is a new name, and {near} already exists; check the spelling"
-            ));
-        }
+        check_name(name, &existing, &is_also_used);
+    }
+}
+
+/// As [`check_new_names`], for a tube that a put may create. Scripts put many jobs, so this reads
+/// one page of names, and says nothing in a cluster that has more.
+pub(crate) fn check_tube_name(client: &Client, name: &str) {
+    let (existing, is_complete) = client.names_for_hints(1);
+    if is_complete {
+        check_name(name, &existing, |_| false);
+    }
+}
+
+fn check_name(name: &str, existing: &[String], is_also_used: impl Fn(&str) -> bool) {
+    let is_new = existing.iter().all(|other| other != name);
+    let candidates = existing
+        .iter()
+        .filter(|other| !is_also_used(other) && !differ_only_in_digits(name, other));
+    if is_new && let Some(near) = nearest_name(name, candidates) {
+        notice(&format!(
+            "{name} is a new name, and {near} already exists; check the spelling"
+        ));
     }
 }
 

@@ -1,9 +1,9 @@
 //! Message bodies reach workers, webhooks and API clients byte for byte.
 
-use std::{fs, net::TcpStream, time::Duration};
+use std::{collections::BTreeMap, fs, net::TcpStream, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use serde_json::{Value, json};
+use serde_json::{Value, json, value::RawValue};
 use trellis_testkit::{
     receiver::{Reaction, Receiver},
     wait_until,
@@ -122,6 +122,13 @@ fn apply_changes_a_schedule_and_keeps_its_unusual_body() {
             "schedules create odd --replace --cron '0 4 * * *' --queue q --body '{body}'"
         ));
         shell.prints("apply trellis.toml", "0 5 * * *");
+        // A client that does not know `body_base64` sends back what it was shown.
+        let shown = shell.ok("schedules pause odd --json").out;
+        let shown: BTreeMap<&str, &RawValue> = serde_json::from_str(&shown).expect("JSON");
+        let sent_back = shown["body"];
+        shell.ok(&format!(
+            "schedules create odd --replace --cron '0 6 * * *' --queue q --body '{sent_back}'"
+        ));
         let listed = shell.ok("schedules list --json").out;
         let is_exact = listed.contains(&body) || listed.contains(&STANDARD.encode(&body));
         assert!(is_exact && !listed.contains(r"\ud83d"), "{listed}");

@@ -30,15 +30,25 @@ fn each_skipped_id_gets_its_reason_and_remedy() {
     );
     assert!(notices.contains("msg_9 does not exist"), "{notices}");
     assert!(!notices.contains("msg_2"), "{notices}");
-    shell.prints("queues purge mail --yes", "add --in-flight");
+    for line in [
+        "queues purge ma* --yes",
+        "queues purge mail --state in-flight --yes",
+    ] {
+        shell.prints(line, "add --in-flight");
+    }
+    assert_eq!(shell.ok("queues purge mail --text other --yes").err, "");
     assert_eq!(ready_and_in_flight(&shell), [Some(0), Some(1)]);
 }
 
 #[test]
-fn a_flag_or_a_state_includes_running_jobs() {
+fn a_flag_includes_running_jobs() {
     for (line, deleted, ready) in [
         ("queues purge mail msg_1 --in-flight", "1 message", 1),
-        ("tubes clear mail --state reserved --yes", "1 message", 1),
+        (
+            "tubes clear mail --state reserved --in-flight --yes",
+            "1 message",
+            1,
+        ),
         ("queues purge ma* --in-flight --yes", "2 messages", 0),
     ] {
         let shell = with_running_job();

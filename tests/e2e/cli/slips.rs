@@ -22,7 +22,8 @@ fn a_short_period_without_a_unit_is_questioned_and_applied() {
     }
     for (setting, is_questioned) in [
         ("retention = 7", true),
-        ("history_s = \"7\"", true),
+        ("history = \"7\"", true),
+        ("retention_s = 7", false),
         ("retention = \"7d\"", false),
     ] {
         let file = format!("[[queues.consumers]]\nqueue = \"reports\"\n{setting}\n");
@@ -46,6 +47,7 @@ fn a_new_name_near_an_existing_one_is_pointed_out() {
         "queues create emials --dry-run",
         "tubes convert emials --dry-run",
         "apply trellis.toml --dry-run",
+        "tubes put emils hello",
         "queues set emials --max-retries 10",
     ] {
         assert!(

@@ -29,12 +29,10 @@ use super::{
 use crate::{
     exit::{Exit, Failure},
     output::{notice, print, print_stderr, unreachable_groups_warning},
-    slips::nearest_name,
+    slips::{NAME_PAGES_MAX, nearest_name},
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// The most pages of the list of queues that are searched for a similar name.
-const NAME_PAGES_MAX: usize = 10;
 
 /// A successful response. It is parsed on demand, so `--json` also works for values that this
 /// release does not know.
@@ -85,12 +83,13 @@ impl Client {
     }
 
     fn near_name(&self, typed: &str) -> Option<String> {
-        nearest_name(typed, self.names_for_hints().iter()).cloned()
+        let (names, _) = self.names_for_hints(NAME_PAGES_MAX);
+        nearest_name(typed, names.iter()).cloned()
     }
 
-    /// Lists the names of tubes and queues. They are only for hints, so errors and unreachable
-    /// shards are ignored.
-    pub(crate) fn names_for_hints(&self) -> Vec<String> {
+    /// Lists the names of tubes and queues, and returns whether no page is left. They are only for
+    /// hints, so errors and unreachable shards are ignored.
+    pub(crate) fn names_for_hints(&self, pages_max: usize) -> (Vec<String>, bool) {
         let read_page = |cursor| -> Option<Value> {
             let query = QueueQuery {
                 cursor,
@@ -101,15 +100,15 @@ impl Client {
         };
         let mut names = Vec::new();
         let mut next = Some(String::new());
-        for _ in 0..NAME_PAGES_MAX {
-            let Some(page) = next.and_then(read_page) else {
+        for _ in 0..pages_max {
+            let Some(page) = next.clone().and_then(read_page) else {
                 break;
             };
             let queues = page["queues"].as_array().into_iter().flatten();
             names.extend(queues.filter_map(|queue| Some(queue["name"].as_str()?.to_owned())));
             next = page["next"].as_str().map(str::to_owned);
         }
-        names
+        (names, next.is_none())
     }
 
     /// Like [`Self::call_with_key`], but does not search for a similar name if the queue is

@@ -105,11 +105,11 @@ fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Warns about each setting that discards data after a short period without a unit.
+/// Warns about each setting that discards data after a short period without a unit. A key such as
+/// `retention_s` names the unit itself.
 fn check_periods(Entry { fields, location }: &Entry) {
     for (key, value) in fields {
-        let name = key.strip_suffix("_s").unwrap_or(key);
-        if PERIODS.contains(&name) {
+        if PERIODS.contains(&key.as_str()) {
             let subject = format!("{}: {key}", location.position(key));
             check_period(&subject, &value_text(value));
         }

@@ -314,7 +314,7 @@ pub enum QueuesCommand {
         #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels", "name", "text", "error", "cause"])]
         ids: Vec<String>,
         /// Also delete messages in flight. Their workers are not interrupted.
-        #[arg(long, conflicts_with = "state")]
+        #[arg(long)]
         in_flight: bool,
         #[command(flatten)]
         filter: FilterArgs,

@@ -20,7 +20,7 @@ use trellis_types::{TubeName, limits::BULK_MESSAGES_MAX, shell_word};
 
 use super::{
     args::{FilterArgs, State, SubsetArgs},
-    hints::{mention_failed_jobs, mention_in_flight, suggest_names},
+    hints::{mention_failed_jobs, suggest_names},
     job_ids::locate,
     patterns::{Scope, all_queues, change_each, read_each},
     skipped::Targets,
@@ -89,10 +89,7 @@ pub fn purge(
     confirm: &ConfirmArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
-    let action = BulkAction {
-        in_flight: in_flight || filter.state == Some(State::InFlight),
-        ..PURGE
-    };
+    let action = BulkAction { in_flight, ..PURGE };
     action.apply(queue, ids, selection_for(filter)?, confirm, common)
 }
 
@@ -192,6 +189,28 @@ fn selection_for(filter: &FilterArgs) -> Result<NewSelection, Failure> {
         all: filter.is_empty(),
         filter,
     })
+}
+
+/// Names the flag that a deletion needs for the running jobs that match its filters.
+fn mention_in_flight(client: &Client, pattern: &str, selection: &NewSelection) {
+    if !matches!(selection.state, None | Some(MessageState::InFlight)) {
+        return;
+    }
+    let running = NewSelection {
+        state: Some(MessageState::InFlight),
+        ..selection.clone()
+    };
+    let counts = read_each(client, pattern, Scope::InFlight, |name| {
+        let request = SelectMessages::request(name.clone(), running.clone());
+        Ok(client.call(&request)?.parse()?.count)
+    });
+    let count = counts.iter().flatten().map(|(_, count)| count).sum();
+    if count > 0 {
+        let messages = message_count(count);
+        notice(&format!(
+            "this skips {messages} in flight: add --in-flight to delete running jobs too"
+        ));
+    }
 }
 
 /// Adds the progress so far to the error of an action that takes several requests.
@@ -512,9 +531,9 @@ impl BulkAction<'_> {
                 .filter(|name| self.target != Some(name))
                 .collect(),
         };
-        // A selection without a state does not count the messages in flight.
+        // Only a selection of that state counts the messages in flight.
         let mut parts = vec![selection.clone()];
-        if self.in_flight && selection.state.is_none() {
+        if self.in_flight && selection.state != Some(MessageState::InFlight) {
             parts.push(NewSelection {
                 state: Some(MessageState::InFlight),
                 ..selection.clone()
@@ -553,9 +572,8 @@ impl BulkAction<'_> {
         if selections.is_empty() {
             suggest_names(&client, queue, selection.filter.name.as_deref(), str::eq);
         }
-        let skips_in_flight = self.verb == Verb::Delete && !self.in_flight;
-        if selections.is_empty() && skips_in_flight && selection.state.is_none() {
-            mention_in_flight(&client, queue);
+        if self.verb == Verb::Delete && !self.in_flight {
+            mention_in_flight(&client, queue, &selection);
         }
         if selections.is_empty() && !confirm.dry_run {
             self.report(&client, 0, 0, common);
@@ -613,6 +631,9 @@ impl BulkAction<'_> {
             },
         )?;
         self.report(&client, done, count, common);
+        if self.in_flight && done < count {
+            notice("to delete a job that keeps changing its state, pass its ID");
+        }
         client.require_all_shards()
     }
 

@@ -9,7 +9,7 @@ use trellis_types::shell_word;
 use super::patterns::{all_queues, expand_pattern};
 use crate::{
     client::{Client, queue_name},
-    output::{failed_job_count, message_count, notice},
+    output::{failed_job_count, notice},
 };
 
 /// The most queues that are scanned for similar names, and the most names that are suggested.
@@ -23,25 +23,36 @@ struct FailureCounts {
     expired_jobs: u64,
     /// Buried messages, and those in dead-letter queues. Early releases report only the former.
     dead_letters: u64,
-    /// The dead letters that a single queue holds for others. A pattern counts them at their
-    /// source.
-    held_for_others: u64,
+    /// The queues that hold dead letters which `dead_letters` does not cover, because their source
+    /// is outside the pattern or was deleted.
+    holders: Vec<String>,
 }
 
 impl FailureCounts {
     fn read(client: &Client, pattern: &str) -> Self {
         let mut counts = Self::default();
         if let Some(prefix) = pattern.strip_suffix('*') {
+            let (mut held, mut sent_away) = (0, 0);
             for queue in all_queues(client, prefix).iter().flatten() {
+                held += queue.ready_dead_letters;
+                sent_away += queue.dead.saturating_sub(queue.buried);
+                if queue.ready_dead_letters > 0 {
+                    counts.holders.push(queue.name.clone());
+                }
                 counts.failed_jobs += queue.failed_jobs;
                 counts.expired_jobs += queue.expired_failed_jobs;
                 counts.dead_letters += queue.dead.max(queue.buried);
+            }
+            if held <= sent_away {
+                counts.holders.clear();
             }
         } else if let Ok(Some(queue)) = client.queue(pattern) {
             counts.failed_jobs = queue.failed_jobs;
             counts.expired_jobs = queue.expired_failed_jobs;
             counts.dead_letters = queue.dead.max(queue.buried);
-            counts.held_for_others = queue.ready_dead_letters;
+            counts
+                .holders
+                .extend((queue.ready_dead_letters > 0).then_some(queue.name));
         }
         counts
     }
@@ -72,10 +83,10 @@ pub(super) fn mention_other_failures(client: &Client, pattern: &str) {
             "this does not cover the {jobs} of {queue}: use `trellis queues dead-letters {queue}`"
         ));
     }
-    if counts.held_for_others > 0 {
-        let messages = message_count(counts.held_for_others);
+    for holder in counts.holders.iter().take(SUGGESTIONS_MAX) {
         notice(&format!(
-            "{pattern} holds {messages} that died in other queues: use `trellis queues dead-letters`"
+            "{holder} holds messages that died in other queues: use `trellis queues dead-letters {}`",
+            shell_word(holder)
         ));
     }
     if counts.expired_jobs > 0 {
@@ -83,18 +94,6 @@ pub(super) fn mention_other_failures(client: &Client, pattern: &str) {
         notice(&format!(
             "{jobs} of {queue} expired from history and cannot be listed: check your framework, \
              and then run `trellis queues dismiss {queue} --expired`"
-        ));
-    }
-}
-
-/// Names the flag that a deletion needs, after it has found nothing in a queue with running jobs.
-pub(super) fn mention_in_flight(client: &Client, queue: &str) {
-    if let Ok(Some(found)) = client.queue(queue)
-        && found.in_flight > 0
-    {
-        let messages = message_count(found.in_flight);
-        notice(&format!(
-            "this does not cover the {messages} in flight: add --in-flight"
         ));
     }
 }

@@ -98,6 +98,7 @@ pub(super) fn change_each<T>(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
     All,
+    InFlight,
     DeadLetters,
     FailedJobs,
 }
@@ -106,10 +107,11 @@ impl Scope {
     pub(super) fn includes(self, queue: &QueueSummary) -> bool {
         match self {
             Self::All => true,
+            Self::InFlight => queue.in_flight > 0,
             Self::DeadLetters => queue.dead + queue.buried > 0,
             Self::FailedJobs => {
-                // A release that does not report `keeps_history` may not count failed jobs either.
-                let is_counted = queue.keeps_history.is_some();
+                let is_counted = queue.counts_all_failed_jobs == Some(true)
+                    || queue.keeps_history == Some(false);
                 !is_counted || queue.failed_jobs + queue.expired_failed_jobs > 0
             }
         }
@@ -178,6 +180,24 @@ pub(super) fn print_each<T: DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_queue_is_asked_for_failed_jobs_unless_it_is_known_to_have_none() {
+        for (keeps_history, counts_all_failed_jobs, is_asked) in [
+            (None, None, true),
+            (Some(true), None, true),
+            (Some(true), Some(false), true),
+            (Some(true), Some(true), false),
+            (Some(false), None, false),
+        ] {
+            let queue = QueueSummary {
+                keeps_history,
+                counts_all_failed_jobs,
+                ..QueueSummary::default()
+            };
+            assert_eq!(Scope::FailedJobs.includes(&queue), is_asked, "{queue:?}");
+        }
+    }
 
     #[test]
     fn a_change_that_stops_names_the_queues_that_are_left() {

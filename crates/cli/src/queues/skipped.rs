@@ -51,7 +51,14 @@ impl<'a> Targets<'a> {
             if let Lookup::Found(message) = look_up(self.client, queue, id) {
                 let is_in_flight = message.lease_ends_in_ms.is_some();
                 let state = if is_in_flight { "is" } else { "was" };
-                let remedy = remedy_in_flight(id);
+                let is_held_elsewhere = message
+                    .died
+                    .is_some_and(|died| died.queue == queue.as_str());
+                let remedy = if is_held_elsewhere {
+                    "it belongs to a worker of the dead-letter queue, so name that queue".to_owned()
+                } else {
+                    remedy_in_flight(id)
+                };
                 notice(&format!("{id} {state} in flight; {remedy}"));
             }
         }

@@ -24,6 +24,7 @@ use crate::{
     client::{ClientError, queue_name},
     confirm::ConfirmArgs,
     exit::{Exit, Failure},
+    slips::check_tube_name,
     units::seconds,
 };
 
@@ -160,9 +161,10 @@ pub fn run(command: JobsCommand) -> Result<(), Failure> {
                 delay_s: delay,
                 ttr_s: ttr,
             };
-            let response = common
-                .connect()?
-                .call(&PutJob::request(queue_name(&tube)?, job));
+            let request = PutJob::request(queue_name(&tube)?, job);
+            let client = common.connect()?;
+            check_tube_name(&client, &tube);
+            let response = client.call(&request);
             let response = response.map_err(ClientError::into_write_failure)?;
             common.print(&response, |job| format!("{}\n", job.id))
         }

@@ -299,6 +299,7 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
         pause_left_s: view.pause_left_seconds,
         failures_last_hour: None,
         failed_attempts_last_hour: None,
+        counts_all_failed_jobs: None,
         failed_jobs: machine.failed_jobs(tube, Timestamp(0)),
         expired_failed_jobs: machine.failed_job_counters(tube).undismissed(),
         dropped_last_hour: None,
@@ -315,6 +316,7 @@ fn with_failures(machine: &Machine, mut queue: QueueSummary, calendar: Calendar)
     let now = calendar.now.max(machine.now());
     if let Ok(name) = TubeName::parse(queue.name.as_bytes()) {
         let totals = machine.totals_last_hour(&name, now);
+        queue.counts_all_failed_jobs = Some(machine.counts_all_failed_jobs(&name));
         queue.failures_last_hour = totals.map(|totals| totals.failed);
         queue.failed_attempts_last_hour = totals.map(|totals| totals.failed_attempts());
         queue.dropped_last_hour = totals.map(|totals| totals.dropped);

@@ -47,6 +47,7 @@ pub(crate) async fn put(
     let previous = previous.map(|(previous, _)| previous);
     if let Some(previous) = &previous {
         schedule.inherit_from(previous.clone());
+        keep_exact_body(&mut schedule.message, &previous.message);
     }
     // A one-time schedule may have run before its request is retried, so a time in the past is
     // accepted for a retry.
@@ -139,6 +140,16 @@ pub(crate) async fn put(
         secret,
         ..respond(cx.local, &name, &body, &schedule, now)
     })
+}
+
+/// Keeps the stored body if a client has sent back the altered form of it that a response showed.
+/// `trellis apply` of 0.7.0 does that when its file has no body.
+fn keep_exact_body(new: &mut MessageTemplate, previous: &MessageTemplate) {
+    let stored = previous.body();
+    let shown = render::shown_body(&stored);
+    if shown.is_altered && new.body() == shown.json.get() {
+        *new = MessageTemplate::new(&stored, new.priority);
+    }
 }
 
 /// Renders a schedule, with a warning if `CRON_TZ=` has overridden the requested zone.

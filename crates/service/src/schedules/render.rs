@@ -1,8 +1,8 @@
 //! Converts stored schedules to API schedules.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use serde_json::value::RawValue;
-use trellis_api::embedding::embed;
+use serde_json::value::to_raw_value;
+use trellis_api::embedding::{Embedded, embed};
 use trellis_api::{
     Problem,
     schedules::{LastStatus, Missed, Schedule, schedule_queue_name},
@@ -40,16 +40,15 @@ pub(super) fn schedule(
         .filter(|diagnosis| diagnosis.has_failed && local.has(Feature::FailedScheduleStatus))
         .map(|_| LastStatus::Failed);
     let body = schedule.message.body();
-    let embedded = embed(&body);
-    let needs_bytes = embedded.as_ref().is_none_or(|found| found.is_altered);
+    let shown = shown_body(&body);
     Schedule {
         name: name.to_owned(),
         cron,
         zone,
         at,
         queue: schedule.queue.clone(),
-        body: embedded.map_or_else(|| RawValue::NULL.to_owned(), |found| found.json),
-        body_base64: needs_bytes.then(|| STANDARD.encode(&body)),
+        body: shown.json,
+        body_base64: shown.is_altered.then(|| STANDARD.encode(&body)),
         priority: schedule.message.priority,
         missed: match schedule.missed {
             trellis_push::MissedRunPolicy::Once => Missed::Once,
@@ -74,6 +73,14 @@ pub(super) fn schedule(
         last_missed: last.map(|last| last.missed).filter(|missed| *missed > 0),
         secret: None,
     }
+}
+
+/// Returns the field `body` of a response, which is required even if the body cannot be embedded.
+pub(super) fn shown_body(body: &[u8]) -> Embedded {
+    embed(body).unwrap_or_else(|| Embedded {
+        json: to_raw_value("(nested too deeply; see body_base64)").unwrap_or_default(),
+        is_altered: true,
+    })
 }
 
 struct Failure {

@@ -86,7 +86,7 @@ pub(crate) enum TubesCommand {
         #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels", "name", "text", "error", "cause"])]
         ids: Vec<String>,
         /// Also delete reserved jobs. Their workers are not interrupted.
-        #[arg(long, conflicts_with = "state")]
+        #[arg(long)]
         in_flight: bool,
         #[command(flatten)]
         filter: FilterArgs,

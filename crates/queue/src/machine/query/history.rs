@@ -29,6 +29,17 @@ impl Machine {
         })
     }
 
+    /// Returns whether [`Self::failed_jobs`] misses none. It does while history is suspended, and
+    /// for segments that were started below feature level 6.
+    pub fn counts_all_failed_jobs(&self, name: &TubeName) -> bool {
+        let is_suspended = self.history(name).is_some_and(|view| view.is_suspended);
+        let managed = self.queue_named(name).and_then(|tube| self.managed(tube));
+        let mut segments = managed
+            .into_iter()
+            .flat_map(|managed| managed.history.segments.values());
+        !is_suspended && segments.all(|segment| segment.failed_jobs.is_some())
+    }
+
     /// Counts a queue's unresolved failed jobs, in the segments that have a record at or after
     /// `since`.
     pub fn failed_jobs(&self, name: &TubeName, since: Timestamp) -> u64 {
