@@ -16,6 +16,9 @@ use crate::{Connection, history::Nanos, workload::schedule::SCHEDULE};
 /// tube, and a transfer of leadership.
 const ONLINE_OPERATIONS: [u32; 3] = [45, 57, 67];
 
+/// The numbers of a power cut of all nodes, and of one.
+const POWER_CUTS: [u32; 2] = [31, 32];
+
 /// The number of the record of a node's downtime.
 const DOWNTIME: u32 = 0;
 
@@ -75,17 +78,18 @@ impl Run {
 
     /// Whether the machine at the other end of a direct connection lost power while it was open, up
     /// to `time`. Nothing closes such a connection, so a client that only waits never hears of it.
+    /// Real processes are only killed in a power cut, and the kernel then closes their sockets.
     pub(crate) fn has_lost_power(&self, connection: &Connection, time: Nanos) -> bool {
-        const POWER_CUT: u32 = 31;
-        self.faults.iter().any(|fault| {
-            let names_node = fault
-                .nodes
-                .iter()
-                .any(|node| connection.direct_node() == Some(node));
-            fault.number == POWER_CUT
-                && names_node
-                && (connection.opened_at..=time).contains(&fault.from)
-        })
+        !self.has_real_processes()
+            && self.faults.iter().any(|fault| {
+                let names_node = fault
+                    .nodes
+                    .iter()
+                    .any(|node| connection.direct_node() == Some(node));
+                POWER_CUTS.contains(&fault.number)
+                    && names_node
+                    && (connection.opened_at..=time).contains(&fault.from)
+            })
     }
 
     fn is_unhealthy(&self, fault: &Fault) -> bool {

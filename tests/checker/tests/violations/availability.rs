@@ -11,7 +11,7 @@ const SIGTERM: u32 = 8;
 const ROLLING_RESTART: u32 = 43;
 const CLIENT_CUT: u32 = 16;
 const FREEZE: u32 = 6;
-const POWER_CUT: u32 = 31;
+const POWER_CUT: u32 = 32;
 const TRANSFER: u32 = 67;
 
 /// Returns a history in which `n2` has a fault and then restarts, between 1 s and 4 s.
@@ -89,19 +89,32 @@ fn a_reserve_ends_at_its_timeout_or_after_the_pause_that_a_stop_or_fault_explain
 
 #[test]
 fn only_a_power_cut_of_its_own_node_leaves_a_reserve_without_a_reply() {
-    let unanswered = |fault, node| {
+    let with_fault = |fault, node, from| {
         let mut fixture = Fixture::new();
-        fixture
-            .abandoned_op(1, 500, 30_000, reserve(1))
-            .fault_of(fault, &[node], 1_000, 1_500);
+        fixture.header().suite = "sim".to_owned();
+        fixture.fault_of(fault, &[node], from, from + 500);
         fixture
     };
-    unanswered(POWER_CUT, "n1").assert_passes();
-    unanswered(POWER_CUT, "n2").assert_violates(I26);
-    unanswered(FREEZE, "n1").assert_violates(I26);
+    let unanswered = |mut fixture: Fixture, connection| {
+        fixture.abandoned_op(connection, 500, 30_000, reserve(1));
+        fixture
+    };
+    unanswered(with_fault(POWER_CUT, "n1", 1_000), 1).assert_passes();
+    unanswered(with_fault(POWER_CUT, "n2", 1_000), 1).assert_violates(I26);
+    unanswered(with_fault(FREEZE, "n1", 1_000), 1).assert_violates(I26);
+    // The cut came before the connection, or after the reserve was due.
+    unanswered(with_fault(POWER_CUT, "n1", 0), 1).assert_violates(I26);
+    unanswered(with_fault(POWER_CUT, "n1", 20_000), 1).assert_violates(I26);
 
-    let mut late = Fixture::new();
-    late.op(1, 500, 30_000, reserve(1), Reply::TimedOut)
-        .fault_of(POWER_CUT, &["n1"], 1_000, 1_500)
+    let mut proxied = with_fault(POWER_CUT, "n1", 1_000);
+    proxied.proxied(4);
+    unanswered(proxied, 4).assert_violates(I26);
+
+    let mut killed = with_fault(POWER_CUT, "n1", 1_000);
+    killed.header().suite = "chaos".to_owned();
+    unanswered(killed, 1).assert_violates(I26);
+
+    with_fault(POWER_CUT, "n1", 1_000)
+        .op(1, 500, 30_000, reserve(1), Reply::TimedOut)
         .assert_violates(I26);
 }
