@@ -148,7 +148,7 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
     await page.getByRole('main').getByRole('link', { name: 'f-plain' }).click();
     const tag = page.locator('.tag.warn', { hasText: 'unrecorded failures' });
     await tag.waitFor();
-    await page.locator('.health code', { hasText: /^trellis tubes convert 'f-plain'$/ }).waitFor();
+    await page.locator('.health code', { hasText: /^trellis tubes convert f-plain$/ }).waitFor();
     await page.locator('.legend').getByText('done 10').waitFor();
     assert.doesNotMatch(await page.locator('main').innerText(), /succeeded|failed jobs/i);
     await button(page, 'Convert and keep its behavior').click();

@@ -121,7 +121,7 @@ fn apply_changes_a_schedule_and_keeps_its_unusual_body() {
         shell.ok(&format!(
             "schedules create odd --replace --cron '0 4 * * *' --queue q --body '{body}'"
         ));
-        shell.prints("apply trellis.toml", "0 5 * * *");
+        shell.prints("apply --file trellis.toml", "0 5 * * *");
         // A client that does not know `body_base64` sends back what it was shown.
         let shown = shell.ok("schedules pause odd --json").out;
         let shown: BTreeMap<&str, &RawValue> = serde_json::from_str(&shown).expect("JSON");

@@ -28,7 +28,7 @@ fn a_short_period_without_a_unit_is_questioned_and_applied() {
     ] {
         let file = format!("[[queues.consumers]]\nqueue = \"reports\"\n{setting}\n");
         fs::write(shell.path("trellis.toml"), file).expect("a file");
-        let notices = shell.ok("apply trellis.toml").err;
+        let notices = shell.ok("apply --file trellis.toml").err;
         assert_eq!(
             notices.contains("trellis.toml:3"),
             is_questioned,
@@ -46,7 +46,7 @@ fn a_new_name_near_an_existing_one_is_pointed_out() {
     for line in [
         "queues create emials --dry-run",
         "tubes convert emials --dry-run",
-        "apply trellis.toml --dry-run",
+        "apply --file trellis.toml --dry-run",
         "tubes put emils hello",
         "queues set emials --max-retries 10",
     ] {

@@ -422,7 +422,9 @@ impl ClusterView {
     pub(crate) fn votes(&self, id: NodeId) -> bool {
         let member = self.member_view(id);
         let is_behind = member.lag.is_some() && !member.has_caught_up();
-        self.serves(id) || (member.stores && !member.quarantined && !is_behind)
+        // A voter that has just crashed still seems to store, but has not closed its incarnation.
+        let has_drained = member.stores && !member.has_open_incarnation;
+        self.serves(id) || (has_drained && !member.quarantined && !is_behind)
     }
 
     fn is_voter(&self, id: NodeId) -> bool {

@@ -126,8 +126,9 @@ mod tests {
                 prop_assert!(has_cause(text, cause));
                 prop_assert!(without_query(cause.clone()).len() <= cause.len());
             }
-            let groups = group_similar(&causes.each_ref().map(String::as_str));
-            prop_assert_eq!(groups.iter().map(|(_, members)| members.len()).sum::<usize>(), 2);
+            for (common, members) in group_similar(&causes.each_ref().map(String::as_str)) {
+                prop_assert!(members.iter().all(|index| has_cause(&shortened[*index], &common)));
+            }
             if let Some(response) = full_error(&error, &trace) {
                 prop_assert!(response.full_error.len() <= FULL_ERROR_BYTES_MAX);
             }

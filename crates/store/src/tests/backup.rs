@@ -96,9 +96,9 @@ fn a_copy_of_some_tubes_has_only_their_jobs_and_cannot_be_restored() {
     let node = populated_replica(&source);
     let whole_bytes = node.machine.server().job_bytes;
     for (pattern, jobs, bytes) in [
-        ("default", 40, whole_bytes),
-        ("def*", 40, whole_bytes),
-        ("def", 0, 0),
+        ("mail", 40, whole_bytes),
+        ("ma*", 40, whole_bytes),
+        ("ma", 0, 0),
         ("other*", 0, 0),
     ] {
         let copy = write_backup_of(&node, Some(pattern));

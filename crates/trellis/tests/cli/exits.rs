@@ -556,7 +556,8 @@ fn only_the_journal_gets_the_priorities_of_lines() {
         let file = log.as_file().metadata().expect("a file");
         let inode = if is_journal { file.ino() } else { 1 };
         serve_command(dir.path(), free_base_port().expect("a port"))
-            .args(["--set", "node_lease_ms=1000"])
+            // The flag causes a warning, and the foreign file an error.
+            .arg("-F")
             .env("JOURNAL_STREAM", format!("{}:{inode}", file.dev()))
             .stderr(log.reopen().expect("a file"))
             .status()

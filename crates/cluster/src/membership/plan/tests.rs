@@ -428,6 +428,8 @@ fn a_drained_voter_still_votes_unless_it_is_quarantined_or_behind() {
     );
     let joining = drained().with_learner(4, "n4");
     assert_eq!(next_step(&joining), MembershipStep::Promote(NodeId(4)));
+    let just_crashed = joining.with_view(3, |member_view| member_view.has_open_incarnation = true);
+    assert_idle(&just_crashed, "n3");
 }
 
 #[test]

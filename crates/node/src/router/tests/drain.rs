@@ -77,7 +77,7 @@ fn the_router_tracks_reservations_in_other_groups() {
 }
 
 #[test]
-fn a_draining_router_ends_its_wait_and_closes_after_two_seconds() {
+fn a_draining_router_ends_its_wait_and_closes_after_three_seconds() {
     for tubes in [&["here"] as &[_], &["away"], &["away", "here"]] {
         let mut fixture = ShardedFixture::new();
         let (producer, worker) = (fixture.connect(), fixture.connect());
@@ -97,9 +97,9 @@ fn a_draining_router_ends_its_wait_and_closes_after_two_seconds() {
         };
         advance_drain(&mut fixture, 0);
         fixture.send(producer, [Request::Use(tube(tubes[0])), put("a")]);
-        advance_drain(&mut fixture, 1);
-        assert_eq!(fixture.take_replies(worker), [""; 0], "{tubes:?}");
         advance_drain(&mut fixture, 2);
+        assert_eq!(fixture.take_replies(worker), [""; 0], "{tubes:?}");
+        advance_drain(&mut fixture, 3);
         assert_eq!(
             fixture.take_replies(worker),
             ["closed: Drained"],

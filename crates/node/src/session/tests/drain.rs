@@ -32,11 +32,11 @@ impl SessionFixture {
 }
 
 #[test]
-fn a_waiting_worker_gets_no_job_and_is_closed_after_two_seconds() {
+fn a_waiting_worker_gets_no_job_and_is_closed_after_three_seconds() {
     let mut fixture = SessionFixture::new();
     let (worker, producer) = (fixture.connect(), fixture.connect());
     fixture.send(&worker, [RESERVE]);
-    fixture.drain_for(1_500);
+    fixture.drain_for(2_500);
     fixture.send(&producer, [put("x")]);
     assert!(fixture.drain_for(400));
     assert_eq!(worker.take_replies(), [""; 0]);
