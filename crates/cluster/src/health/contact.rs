@@ -58,7 +58,12 @@ enum Ping {
 impl Contact {
     /// Whether the member's process responds in any way.
     pub(crate) fn runs(&self) -> bool {
-        self.stores() || self.heartbeat.is_some() || self.greeting == Some(Greeting::Answered)
+        self.stores() || self.heartbeat.is_some() || self.answers_hello()
+    }
+
+    /// Whether the member has answered the latest hello since it began to seem missing.
+    pub(crate) fn answers_hello(&self) -> bool {
+        self.greeting == Some(Greeting::Answered)
     }
 
     /// Whether the member takes part in replication. It may still be behind.

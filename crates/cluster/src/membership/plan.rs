@@ -38,7 +38,7 @@ const PROMOTION_DELAY_MAX: Duration = STALL_TIMEOUT;
 /// The leader's view of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberView {
-    /// Whether the member serves clients. This field and the next four come from `health::contact`,
+    /// Whether the member serves clients. This field and the next five come from `health::contact`,
     /// and are true for the leader itself.
     pub serves: bool,
     /// Whether the member takes part in replication, and is not excluded for low disk space.
@@ -49,6 +49,8 @@ pub(crate) struct MemberView {
     pub reports: bool,
     /// Whether the member's process responds, as a learner's does before it reports.
     pub runs: bool,
+    /// Whether the member has answered a hello since it stopped serving clients.
+    pub answers_hello: bool,
     /// Whether the member has recently acknowledged a Raft message.
     pub acknowledges: bool,
     /// Whether the state machine has an open incarnation for the member, which may then still be
@@ -422,9 +424,13 @@ impl ClusterView {
     pub(crate) fn votes(&self, id: NodeId) -> bool {
         let member = self.member_view(id);
         let is_behind = member.lag.is_some() && !member.has_caught_up();
-        // A voter that has just crashed still seems to store, but has not closed its incarnation.
-        let has_drained = member.stores && !member.has_open_incarnation;
-        self.serves(id) || (has_drained && !member.quarantined && !is_behind)
+        self.serves(id) || (member.stores && !member.quarantined && !is_behind)
+    }
+
+    /// As [`Self::votes`], but never true for a voter that has just crashed, which still seems to
+    /// store for a moment.
+    fn surely_votes(&self, id: NodeId) -> bool {
+        self.votes(id) && (self.serves(id) || self.member_view(id).answers_hello)
     }
 
     fn is_voter(&self, id: NodeId) -> bool {
@@ -505,7 +511,7 @@ impl ClusterView {
         let is_being_replaced = |voter| dead.is_some() && self.has_ready_replacement(voter);
         let unreachable: Vec<String> = voters
             .iter()
-            .filter(|voter| Some(**voter) != dead && !self.votes(**voter))
+            .filter(|voter| Some(**voter) != dead && !self.surely_votes(**voter))
             .filter(|voter| !is_being_replaced(**voter))
             .map(|voter| match self.membership.members.get(voter) {
                 Some(member) => member.name.clone(),

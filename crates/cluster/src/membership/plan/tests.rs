@@ -22,6 +22,7 @@ fn three_voters() -> ClusterView {
         stores: true,
         reports: true,
         runs: false,
+        answers_hello: false,
         acknowledges: true,
         has_open_incarnation: true,
         lag: Some(0),
@@ -88,7 +89,7 @@ fn fall_silent(member_view: &mut MemberView) {
 
 fn drain(member_view: &mut MemberView) {
     member_view.serves = false;
-    member_view.has_open_incarnation = false;
+    member_view.answers_hello = true;
 }
 
 fn assert_idle(cluster_view: &ClusterView, needle: &str) {
@@ -428,7 +429,7 @@ fn a_drained_voter_still_votes_unless_it_is_quarantined_or_behind() {
     );
     let joining = drained().with_learner(4, "n4");
     assert_eq!(next_step(&joining), MembershipStep::Promote(NodeId(4)));
-    let just_crashed = joining.with_view(3, |member_view| member_view.has_open_incarnation = true);
+    let just_crashed = joining.with_view(3, |member_view| member_view.answers_hello = false);
     assert_idle(&just_crashed, "n3");
 }
 

@@ -19,7 +19,7 @@ use crate::compat::examples::assert_contains;
 const CHARGE: &str =
     r#"{"uuid":"44c9859e-f204-4c13-94c4-af02f2003ec8","displayName":"App\\Jobs\\ChargeCard"}"#;
 
-/// Returns the counts of a tube, as in `ready 1, in flight 0, …`.
+/// Returns the counts of a tube, as in `ready 1, delayed 0, …`.
 fn counts(machine: &Machine, tube: &str) -> String {
     machine.run(&format!("trellis tubes stats {tube}"))
 }
@@ -117,7 +117,7 @@ fn a_running_job_is_deleted_through_either_shard() {
                 .with("ID", &job.to_string());
             assert_contains(&machine.run(procedure.script()), "poison");
             machine.run(procedure.script());
-            assert_contains(&counts(machine, "mail"), "ready 1, in flight 0");
+            assert_contains(&counts(machine, "mail"), "ready 1, delayed 0, in flight 0");
         }
     });
 }
