@@ -30,7 +30,7 @@ fn a_short_period_without_a_unit_is_questioned_and_applied() {
         fs::write(shell.path("trellis.toml"), file).expect("a file");
         let notices = shell.ok("apply --file trellis.toml").err;
         assert_eq!(
-            notices.contains("trellis.toml:3"),
+            notices.contains("trellis.toml: line 3"),
             is_questioned,
             "{notices}"
         );

@@ -270,10 +270,12 @@ async fn check_removal(
     let mut view = cluster_view(context, consensus);
     let member = view.find_member(name_or_id)?;
     // A voter that has just stopped still seems to vote. If the new majority needed it, the removal
-    // would stop the cluster, and could not be undone without that voter.
+    // would stop the cluster, and could not be undone without that voter. The member itself is
+    // greeted if it may have either drained or crashed, because only the former needs `force`.
     let mut greetings = Vec::new();
     for other in view.membership.members.values() {
-        if other.id != member.id && other.id != context.id() && view.votes(other.id) {
+        let is_in_doubt = other.id != member.id || !view.serves(other.id);
+        if is_in_doubt && other.id != context.id() && view.votes(other.id) {
             greetings.push(async move { (other.id, greet(context, other).await.is_ok()) });
         }
     }
