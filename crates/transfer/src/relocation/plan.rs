@@ -56,6 +56,8 @@ impl Plan {
         remote: &Remote,
         reassignment: &Reassignment,
     ) -> Result<Option<Self>, Failure> {
+        // This comes first, because an interrupted move may have left its placement pending.
+        mark::check_no_other(&remote.overview()?, &reassignment.pattern, None)?;
         let overview = overview_with_levels(remote)?;
         mark::check_no_other(&overview, &reassignment.pattern, None)?;
         if reassignment.is_in_effect(&overview) {

@@ -429,16 +429,15 @@ fn check_seed(seed: u64) {
 
 fn check_jobs(shell: &Shell, ledger: Ledger, victim: Victim, new_shard: u16, report: &str) {
     let list = wait_until("nothing in flight, and all nodes", || {
-        let list = shell.run("queues list --json", "");
-        let is_complete = list.code == Some(0) && list.err.is_empty();
-        let in_flight = |queue: &Value| queue["in_flight"] != 0;
-        let is_quiet = is_complete
-            && !list.json()["queues"]
-                .as_array()
-                .expect("queues")
-                .iter()
-                .any(in_flight);
-        is_quiet.then(|| list.json()).ok_or(list)
+        // Unlike `queues list`, this includes the plain tubes that producers have created since.
+        let (_, list) = shell
+            .api()
+            .request("GET", "/queues?limit=100", &Value::Null);
+        let is_complete = list["silent_groups"].is_null() && list["next"].is_null();
+        let is_quiet = |queues: &Vec<Value>| queues.iter().all(|queue| queue["in_flight"] == 0);
+        (is_complete && list["queues"].as_array().is_some_and(is_quiet))
+            .then(|| list.clone())
+            .ok_or(list)
     });
     // Requests go to the owner of a tube, so a stranded job would be missing here.
     let mut stored = BTreeMap::<_, Vec<_>>::new();
