@@ -201,6 +201,21 @@ pub struct Coverage {
     pub summary: String,
 }
 
+impl Coverage {
+    /// The coverage of a plain tube, or of a queue that keeps no history.
+    pub fn without_history(queue: &str) -> Self {
+        let word = trellis_types::shell_word(queue);
+        Self {
+            complete_since: None,
+            bytes: 0,
+            suspended: false,
+            summary: format!(
+                "{queue} keeps no history, so finished messages cannot be found; `trellis tubes convert {word}` enables it for a plain tube, and `trellis queues set {word} --history 24h` for a managed queue"
+            ),
+        }
+    }
+}
+
 /// The query of a search.
 #[derive(Clone, Debug, Default)]
 pub struct SearchQuery {

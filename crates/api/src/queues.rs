@@ -225,6 +225,10 @@ pub struct QueueSummary {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = bool, required = false)]
     pub keeps_history: Option<bool>,
+    /// The period that its history covers. Omitted without history, and by earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = crate::history::Coverage, required = false)]
+    pub history: Option<crate::history::Coverage>,
     /// Whether `failed_jobs` covers all of its history. It does not if history is suspended, or has
     /// records from below feature level 6. Omitted by earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]

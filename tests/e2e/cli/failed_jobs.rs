@@ -6,6 +6,7 @@ use trellis_testkit::Release;
 use super::{
     Shell,
     laravel::{job, uuid},
+    proxy::drop_requests,
 };
 
 fn with_failed_jobs(shell: Shell, count: u32) -> Shell {
@@ -70,8 +71,16 @@ fn the_list_of_failed_jobs_points_to_dead_letters_and_skips_healthy_queues() {
 
     let listed = shell.ok("queues failed --json").json();
     assert_eq!(listed["messages"].as_array().map(Vec::len), Some(1));
-    let asked = listed["histories"].as_object().expect("an object").keys();
-    assert_eq!(Vec::from_iter(asked), ["mail"]);
+    for queue in ["healthy", "mail", "o$d"] {
+        let searched = shell.ok(&format!("queues failed {queue} --json")).json();
+        let histories = [&listed["histories"][queue], &searched["history"]];
+        let [listed, searched] =
+            histories.map(|history| (&history["bytes"], history["complete_since"].is_null()));
+        assert!(listed == searched && listed.0.is_u64(), "{histories:?}");
+    }
+    // Only the queue with a failed job may be searched.
+    let relay = drop_requests(shell.cluster.api_address(0), "GET /v1/queues/healthy/");
+    shell.prints(&format!("queues failed --api {relay}"), "declined");
 }
 
 #[test]

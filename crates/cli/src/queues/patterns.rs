@@ -99,7 +99,6 @@ pub(super) fn change_each<T>(
 pub(super) enum Scope {
     All,
     InFlight,
-    DeadLetters,
     FailedJobs,
 }
 
@@ -108,7 +107,6 @@ impl Scope {
         match self {
             Self::All => true,
             Self::InFlight => queue.in_flight > 0,
-            Self::DeadLetters => queue.dead + queue.buried > 0,
             Self::FailedJobs => {
                 let is_counted = queue.counts_all_failed_jobs == Some(true)
                     || queue.keeps_history == Some(false);

@@ -9,7 +9,6 @@ use trellis_api::{
     history::{Coverage, SearchQuery, SearchResults},
     job::is_name_for,
     messages::{Message, MessageState},
-    queues::QueueSummary,
     routes::SearchMessages,
 };
 use trellis_types::{GroupId, shell_word};
@@ -42,9 +41,6 @@ pub(super) struct CombinedResults {
     without_body: usize,
     /// The coverage of each queue that was searched.
     histories: BTreeMap<String, Coverage>,
-    /// The queues that were not asked, because their counts show that nothing can match.
-    #[serde(skip)]
-    skipped: Vec<QueueSummary>,
     /// The shards that did not respond, whose queues were not searched.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     silent_groups: Vec<GroupId>,
@@ -203,7 +199,7 @@ pub(super) fn print_results(
             let coverage = if is_live_only {
                 String::new()
             } else {
-                format_coverage(&found)
+                format_coverage(&found.histories)
             };
             let text = format_results(
                 tables,
@@ -274,22 +270,22 @@ fn search_queues(
             format!("invalid cursor {cursor:?} for a search of several queues"),
         )
     })?;
-    let scope = match query.list.state {
-        Some(MessageState::Dead) => Scope::DeadLetters,
-        _ if query.only_unresolved => Scope::FailedJobs,
-        _ => Scope::All,
-    };
-    let (included, skipped): (Vec<_>, Vec<_>) = all_queues(client, prefix)?
-        .into_iter()
-        .partition(|queue| scope.includes(queue));
-    let mut names: Vec<String> = included.into_iter().map(|queue| queue.name).collect();
-    names.sort();
-    let mut results = CombinedResults {
-        skipped,
-        ..CombinedResults::default()
-    };
-    let mut live = HashSet::new();
-    for name in names.into_iter().filter(|name| name.as_str() >= first) {
+    let mut queues = all_queues(client, prefix)?;
+    if query.list.state == Some(MessageState::Dead) {
+        queues.retain(|queue| queue.dead + queue.buried > 0);
+    }
+    queues.retain(|queue| queue.name.as_str() >= first);
+    queues.sort_by(|one, other| one.name.cmp(&other.name));
+    let (mut results, mut live) = (CombinedResults::default(), HashSet::new());
+    for queue in queues {
+        if query.only_unresolved && !Scope::FailedJobs.includes(&queue) {
+            let history = queue
+                .history
+                .unwrap_or_else(|| Coverage::without_history(&queue.name));
+            results.histories.insert(queue.name, history);
+            continue;
+        }
+        let name = queue.name;
         let Some(rest) = extent.after(results.messages.len()) else {
             results.next = Some(format!("{name}:"));
             break;
@@ -342,26 +338,18 @@ fn format_results(
 }
 
 /// Says which finished messages a search of several queues cannot have found.
-fn format_coverage(results: &CombinedResults) -> String {
-    let CombinedResults {
-        histories, skipped, ..
-    } = results;
-    let mut text = format!("queues searched: {}\n", histories.len() + skipped.len());
+fn format_coverage(histories: &BTreeMap<String, Coverage>) -> String {
+    let mut text = format!("queues searched: {}\n", histories.len());
     let since = histories
         .values()
         .filter_map(|history| history.complete_since.as_ref());
     if let Some(since) = since.max() {
         text += &format!("in those that keep history, it is complete since {since} or earlier\n");
     }
-    let mut missing: Vec<&str> = (histories.iter())
+    let missing: Vec<&str> = (histories.iter())
         .filter(|(_, history)| history.suspended || history.complete_since.is_none())
         .map(|(name, _)| name.as_str())
         .collect();
-    let without_history = skipped
-        .iter()
-        .filter(|queue| queue.keeps_history == Some(false));
-    missing.extend(without_history.map(|queue| queue.name.as_str()));
-    missing.sort_unstable();
     if !missing.is_empty() {
         let (named, others) = missing.split_at(missing.len().min(NAMED_QUEUES_MAX));
         text += &format!("finished messages are not kept in {}", named.join(", "));

@@ -19,7 +19,7 @@ use trellis_queue::{
         HistoryView, MessageExit, MessageView, Phase,
     },
 };
-use trellis_types::{Seconds, Timestamp, TubeName, shell_word};
+use trellis_types::{Seconds, Timestamp, TubeName};
 
 use super::identity;
 use crate::{calendar::Calendar, messages::render};
@@ -181,29 +181,28 @@ pub(super) fn event(
 }
 
 /// Describes which period a queue's history covers.
-pub(super) fn coverage(
+pub(crate) fn coverage(
     queue: &TubeName,
     history: Option<HistoryView>,
     calendar: Calendar,
 ) -> Coverage {
-    let since = history.map(|history| calendar.format(history.complete_since));
-    let suspended = history.is_some_and(|history| history.is_suspended);
-    let summary = match &since {
-        None => format!(
-            "{queue} keeps no history, so finished messages cannot be found; `trellis tubes convert {word}` enables it for a plain tube, and `trellis queues set {word} --history 24h` for a managed queue",
-            word = shell_word(queue)
-        ),
-        Some(_) if suspended => format!(
+    let Some(history) = history else {
+        return Coverage::without_history(queue.as_str());
+    };
+    let since = calendar.format(history.complete_since);
+    let summary = if history.is_suspended {
+        format!(
             "the history of {queue} is suspended for lack of disk space, so finished messages are not kept"
-        ),
-        Some(since) => format!(
+        )
+    } else {
+        format!(
             "the history of {queue} is complete since {since}; messages that finished before then may be missing"
-        ),
+        )
     };
     Coverage {
-        complete_since: since,
-        bytes: history.map_or(0, |history| history.bytes),
-        suspended,
+        complete_since: Some(since),
+        bytes: history.bytes,
+        suspended: history.is_suspended,
         summary,
     }
 }

@@ -9,7 +9,7 @@ use trellis_queue::{Machine, TubeCursor, TubeView};
 use trellis_types::{Timestamp, TubeName, limits};
 
 use super::status::last_failure;
-use crate::calendar::Calendar;
+use crate::{calendar::Calendar, history::render::coverage};
 
 /// The order in which tubes are listed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -299,6 +299,7 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
         pause_left_s: view.pause_left_seconds,
         failures_last_hour: None,
         failed_attempts_last_hour: None,
+        history: None,
         counts_all_failed_jobs: None,
         failed_jobs: machine.failed_jobs(tube, Timestamp(0)),
         expired_failed_jobs: machine.failed_job_counters(tube).undismissed(),
@@ -310,12 +311,15 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
     })
 }
 
-/// Fills in the failures of the last hour. That sums up to 60 time buckets, so it is done only for
-/// tubes that are returned, or when sorting by failures.
+/// Fills in the history, and the failures of the last hour. That sums up to 60 time buckets, so it
+/// is done only for tubes that are returned, or when sorting by failures.
 fn with_failures(machine: &Machine, mut queue: QueueSummary, calendar: Calendar) -> QueueSummary {
     let now = calendar.now.max(machine.now());
     if let Ok(name) = TubeName::parse(queue.name.as_bytes()) {
         let totals = machine.totals_last_hour(&name, now);
+        queue.history = machine
+            .history(&name)
+            .map(|view| coverage(&name, Some(view), calendar));
         queue.counts_all_failed_jobs = Some(machine.counts_all_failed_jobs(&name));
         queue.failures_last_hour = totals.map(|totals| totals.failed);
         queue.failed_attempts_last_hour = totals.map(|totals| totals.failed_attempts());
