@@ -133,7 +133,7 @@ pub(super) fn suggest_names(
         .iter()
         .filter(|name| simplify(name).contains(&simplify(typed)))
         .take(SUGGESTIONS_MAX)
-        .map(|name| shell_word(name))
+        .map(shell_word)
         .collect();
     if similar.is_empty() {
         notice("nothing matches this name: see `trellis queues names`");

@@ -162,7 +162,7 @@ impl Remote {
     }
 
     pub(super) fn cluster(&self) -> Result<Cluster, Failure> {
-        Ok(self.call(&ShowCluster::request((), ()))?.parse()?)
+        self.call(&ShowCluster::request((), ()))?.parse()
     }
 
     fn read_overview(&self) -> Result<GroupsOverview, Failure> {
