@@ -427,7 +427,7 @@ impl BulkAction<'_> {
         }
         let client = common.connect()?;
         let name = queue_name(queue)?;
-        // After a retry or a redrive, a message that is in flight may have been changed first.
+        // Only these actions remove a message from the queue, so one that remains was skipped.
         let removes = matches!(self.verb, Verb::Delete | Verb::Move);
         let targets = (removes && ids.len() <= BULK_MESSAGES_MAX)
             .then(|| Targets::look_up(&client, &name, ids));

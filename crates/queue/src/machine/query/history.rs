@@ -29,8 +29,8 @@ impl Machine {
         })
     }
 
-    /// Returns whether [`Self::failed_jobs`] misses none. It does while history is suspended, and
-    /// for segments that were started below feature level 6.
+    /// Returns whether [`Self::failed_jobs`] covers every failed job. This is false while history
+    /// is suspended, or has a segment that was started below feature level 6.
     pub fn counts_all_failed_jobs(&self, name: &TubeName) -> bool {
         let is_suspended = self.history(name).is_some_and(|view| view.is_suspended);
         let managed = self.queue_named(name).and_then(|tube| self.managed(tube));
