@@ -63,7 +63,7 @@ Develop
 Longer tests (they share one optimized server; PROFILE=release tests the shipped build instead)
   nightly          Run test-nightly, connector-check, model, sim, chaos, disks, new-seeds, soak, memory-check,
                    tolerance-check, api-check, sqs-check and seeded-bugs; about 4 hours, needs root
-  test-nightly     Test older releases, current frameworks, the benchmarks and slow variants; needs root and micromamba
+  test-nightly     Test current frameworks, the benchmarks and slow variants; needs root and micromamba
   new-seeds        Run sim, model walks, disks and 10 minutes of chaos with seeds that depend on the commit and the date;
                    needs root (FIRST_SEED=n repeats a run)
   k8s-check        Test the chart on Kubernetes under load and faults (IMAGE=registry/trellis:tag)
@@ -331,9 +331,6 @@ soak:
 		$(CARGO) test --profile fast --package trellis-beanstalk --test frontend a_client_that_never_reads && \
 		$(CARGO) test --profile fast --package trellis --test cli sigterm_closes_connections
 
-# STORY is the former name of SCENARIO.
-SCENARIO ?= $(STORY)
-
 # A run must reach 500 acknowledged operations per second, which takes an optimized build.
 chaos:
 	@$(INSTALL) faults
@@ -360,11 +357,10 @@ sim:
 		$(if $(filter command,$(origin SEED)),--seed $(SEED),--seeds $(or $(SEEDS),1..50) --results "$$BUILD_CACHE/results/sim.jsonl") \
 		$(if $(filter command,$(origin SECONDS)),--seconds $(SECONDS)) --histories "$$BUILD_CACHE/kept/sim" $(SIM)
 
-# INSTRUMENTS is an alias of SUITES.
 seeded-bugs:
 	@$(INSTALL) faults
 	@. tests/scripts/cache.sh; SEEDED_RESULTS="$$BUILD_CACHE/results/seeded-bugs.jsonl" \
-		$(CARGO) xtask seeded-bugs $(if $(BUGS),--only $(BUGS)) $(addprefix --with ,$(or $(SUITES),$(INSTRUMENTS)))
+		$(CARGO) xtask seeded-bugs $(if $(BUGS),--only $(BUGS)) $(addprefix --with ,$(SUITES))
 
 # The slow-follower scenario needs an idle machine.
 disks:

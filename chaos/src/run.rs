@@ -471,7 +471,7 @@ fn start_workload(
         history,
         header,
         cluster.addresses(),
-        cluster.api_config()?,
+        cluster.api_config(),
     )?)
 }
 

@@ -2,7 +2,7 @@
 #
 #   resources: [path/to/deploy/kustomize]
 #   namespace: jobs
-#   images: [{name: trellis, newName: registry.example/trellis, newTag: 0.8.0}]
+#   images: [{name: trellis, newName: registry.example/trellis, newTag: 0.9.0}]
 #
 # To change a setting, patch the TRELLIS_* variables of the container `trellis`. Unlike Helm, Kustomize runs no checks
 # before an upgrade.

@@ -4,7 +4,7 @@
 It needs kubectl, Helm 3.18 or later, jq, openssl, pip, and three machines that can pull the images. Use a test cluster: the tests
 cordon, taint and drain machines. They create namespaces, and delete them afterwards. Environment variables:
 
-  IMAGE         the image to test, such as registry.example/trellis:0.8.0
+  IMAGE         the image to test, such as registry.example/trellis:0.9.0
   OLD_IMAGE     the previous release's image; needed for the upgrades from it, and for proxy_service
   CLIENT_IMAGE  an image with python3
   TEST_IMAGE    an image with sh, nc and wget
@@ -87,14 +87,12 @@ STANDALONE: list[Test] = [
     shards.wrong_shard,
     shards.site_lost,
     previous.from_previous_release,
-    previous.from_two_machines,
 ]
 NEEDS: dict[Test, str] = {
     failures.power_cut: "POWER_OFF",
     sidecar.proxy_sidecar: "POWER_OFF",
     proxies.proxy_service: "OLD_IMAGE POWER_OFF CUT_OFF",
     previous.from_previous_release: "OLD_IMAGE",
-    previous.from_two_machines: "OLD_IMAGE",
 }
 
 

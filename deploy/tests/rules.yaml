@@ -44,6 +44,7 @@ tests:
       - {series: 'trellis_raft_has_leader{job="q", instance="a"}', values: 1x480}
       - {series: 'trellis_raft_is_leader{job="q", instance="a"}', values: 1x480}
       - {series: 'trellis_raft_voters{job="q", instance="a"}', values: 3x480}
+      - {series: 'trellis_failure_tolerance{job="q", instance="a"}', values: 0x480}
       - {series: 'trellis_peer_present{job="q", instance="a", peer="b"}', values: 1x480}
       - {series: 'trellis_peer_present{job="q", instance="a", peer="c"}', values: 0x480}
     promql_expr_test:
@@ -391,12 +392,6 @@ tests:
       - {series: 'trellis_raft_voters{job="restored", instance="a"}', values: 1x20}
       - {series: 'trellis_raft_is_leader{job="restored", instance="a"}', values: 1x20}
       - {series: 'trellis_warning{job="restored", instance="a", kind="members_awaited", member="a"}', values: 1x20}
-      - {series: 'trellis_raft_voters{job="old-leader", instance="a"}', values: 3x20}
-      - {series: 'trellis_raft_is_leader{job="old-leader", instance="a"}', values: 1x20}
-      - {series: 'trellis_peer_present{job="old-leader", instance="a", peer="b"}', values: 1x20}
-      - {series: 'trellis_peer_present{job="old-leader", instance="a", peer="c"}', values: 1x20}
-      - {series: 'trellis_failure_tolerance{job="old-leader", instance="b"}', values: 0x20}
-      - {series: 'trellis_raft_has_leader{job="old-leader", instance="b"}', values: 1x20}
       # The remaining cases raise no alert.
       - {series: 'trellis_failure_tolerance{job="single", instance="a"}', values: 0x20}
       - {series: 'trellis_raft_has_leader{job="single", instance="a"}', values: 1x20}
@@ -411,13 +406,6 @@ tests:
       - {series: 'trellis_raft_is_leader{job="five", instance="a"}', values: 1x20}
       - {series: 'trellis_failure_tolerance{job="five", instance="e"}', values: -1x20}
       - {series: 'trellis_raft_has_leader{job="five", instance="e"}', values: 0x20}
-      - {series: 'trellis_raft_voters{job="five-old", instance="a"}', values: 5x20}
-      - {series: 'trellis_raft_is_leader{job="five-old", instance="a"}', values: 1x20}
-      - {series: 'trellis_peer_present{job="five-old", instance="a", peer="b"}', values: 1x20}
-      - {series: 'trellis_peer_present{job="five-old", instance="a", peer="c"}', values: 1x20}
-      - {series: 'trellis_peer_present{job="five-old", instance="a", peer="d"}', values: 1x20}
-      - {series: 'trellis_failure_tolerance{job="five-old", instance="e"}', values: -1x20}
-      - {series: 'trellis_raft_has_leader{job="five-old", instance="e"}', values: 0x20}
       - {series: 'trellis_failure_tolerance{job="restart", instance="a"}', values: 1x4 0x3 1x10}
       - {series: 'trellis_raft_has_leader{job="restart", instance="a"}', values: 1x20}
       - {series: 'trellis_raft_voters{job="restart", instance="a"}', values: 3x20}
@@ -431,8 +419,6 @@ tests:
           - {labels: '{job="unknown"}', value: 1}
           - {labels: '{job="leaderless"}', value: 1}
           - {labels: '{job="restored"}', value: 1}
-          - {labels: '{job="old-leader"}', value: 1}
-
   - name: a lasting warning alerts once, and a one-day certificate does not
     interval: 1m
     input_series:

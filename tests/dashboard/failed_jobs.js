@@ -91,7 +91,7 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
       const second = await giveUp('f-mail', laravelJob('Mail', 'second'), 'bounced');
       await page.goto(`${nodes[0]}/#/queues/f-mail`);
       for (const [label, value] of Object.entries({
-        succeeded: 0,
+        done: 0,
         'failed jobs': 2,
         'failed attempts': 2,
         postponed: 2,
@@ -150,16 +150,10 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
     await tag.waitFor();
     await page.locator('.health code', { hasText: /^trellis tubes convert f-plain$/ }).waitFor();
     await page.locator('.legend').getByText('done 10').waitFor();
-    assert.doesNotMatch(await page.locator('main').innerText(), /succeeded|failed jobs/i);
+    assert.doesNotMatch(await page.locator('main').innerText(), /failed jobs/i);
     await button(page, 'Convert and keep its behavior').click();
     await tag.waitFor({ state: 'detached' });
-    for (const text of ['succeeded 0', 'done in plain tubes 10'])
-      await page.locator('.legend').getByText(text).waitFor();
-    // An earlier release omits this field.
-    series.steps[0].done_in_plain_tubes = undefined;
-    await page.reload();
-    await page.locator('.legend').getByText('done 10').waitFor();
-    assert.equal(await page.locator('.legend').getByText('succeeded').count(), 0);
+    for (const text of ['done 0', 'done in plain tubes 10']) await page.locator('.legend').getByText(text).waitFor();
   });
 
   browserTest('the dialogs for dead letters warn of deadlines and of a mistyped destination', async (page) => {
@@ -214,7 +208,7 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
   ]) {
     browserTest(`${state} jobs that are past their deadline or have a full key hold up no others`, async (page) => {
       const path = `/queues/f-${state}`;
-      await callApi('PUT', path, { max_retries: 0, history_s: 3_600, per_key: { max_messages: 1 } });
+      await callApi('PUT', path, { max_retries: 0, exhausted: 'drop', history_s: 3_600, per_key: { max_messages: 1 } });
       for (const key of ['late', 'ann', 'ann', 'bob']) {
         const body = { ...JSON.parse(laravelJob('Sync', key)), retryUntil: key === 'late' ? 1 : null };
         await callApi('POST', `${path}/messages`, { body, key });

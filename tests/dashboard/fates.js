@@ -27,7 +27,7 @@ async function checkNames(page, tallies) {
       Number((await row.locator(`[data-label="${label}"]`).allTextContents())[0] ?? 0);
     const shown = {
       name,
-      succeeded: await cell('succeeded'),
+      succeeded: await cell('done'),
       failedAttempts: await cell('failed attempts'),
       postponed: await cell('postponed'),
       failedJobs: await cell('failed jobs'),

@@ -80,13 +80,13 @@ function onCallTests(browserTest, nodes, beanstalkd) {
       await shows(page, /^1 found/);
       await user.link(id);
       await step(page, /Attempt 1: failed.*packer-1 at 127\.0\.0\.1.*out of stock <img/);
-      await step(page, /Attempt 2: succeeded/);
-      await step(page, /Succeeded/);
+      await step(page, /Attempt 2: done/);
+      await step(page, /Done/);
       assert.equal(user.clicks, field === 'Body contains' ? 2 : 3, field);
     }
     const user = await queueList(page);
     await user.enter(page.getByLabel('Job ID'), id);
-    await step(page, /Succeeded/);
+    await step(page, /Done/);
     assert.equal(user.clicks, 1);
   });
 
@@ -153,7 +153,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
       await user.link(id);
       await step(page, /Attempt 1: failed.*webhook 127\.0\.0\.1.*HTTP 500: <img/);
       await step(page, /Attempt 2: failed.*HTTP 422/);
-      await step(page, /Attempt 3: succeeded.*HTTP 204/);
+      await step(page, /Attempt 3: done.*HTTP 204/);
       assert.equal(user.clicks, 2);
     } finally {
       receiver.close();

@@ -30,7 +30,7 @@ async function takeScreenshots(url, directory, retried) {
     await page.locator('.messages tbody tr').first().waitFor();
     await save('dashboard-failed-jobs');
     await page.goto(`${url}/#/queues/order-webhooks/messages/${retried}`);
-    await page.getByRole('row', { name: /^Succeeded/ }).waitFor();
+    await page.getByRole('row', { name: /^Done/ }).waitFor();
     await save('dashboard-timeline');
   } finally {
     await browser.close();

@@ -119,9 +119,6 @@ browserTest('a new queue drops no jobs, also where failed jobs cannot have their
   };
   assert.deepEqual(await create('made-1', 'retries'), ['bury', 3, undefined]);
   assert.deepEqual(await create('made-2', 'tube'), ['bury', null, 604_800]);
-  const json = { status: 409, code: 'upgrade_unfinished', title: 'says the test' };
-  await page.route('**/preview', (route) => route.fulfill({ status: 409, json }));
-  assert.deepEqual(await create('made-3', 'tube'), ['bury', null, undefined]);
 });
 
 // Contains every kind of character that is valid in a tube name.

@@ -36,7 +36,7 @@ function triageTests(browserTest, nodes) {
    * @returns {Promise<string[]>} The IDs.
    */
   async function failing(queue, settings, errors) {
-    await callApi('PUT', `/queues/${queue}`, { max_retries: 0, ...settings });
+    await callApi('PUT', `/queues/${queue}`, { max_retries: 0, exhausted: 'drop', ...settings });
     const ids = [];
     for (const error of errors) {
       await callApi('POST', `/queues/${queue}/messages`, { body: 1 });
@@ -84,40 +84,18 @@ function triageTests(browserTest, nodes) {
     },
   );
 
-  browserTest(
-    'the first page reports losses and unknown counts where an earlier release refuses its query',
-    async (page) => {
-      await failing('t-old', {}, Array(9).fill('no route'));
-      let isOwnNode = true;
-      await page.route('**/v1/queues?*', async (route) => {
-        const isNew = route.request().url().includes('range=');
-        if (isNew && isOwnNode)
-          return route.fulfill({ status: 400, json: { status: 400, code: 'malformed', title: 'Invalid request' } });
-        const json = await (await route.fetch()).json();
-        if (isNew)
-          return route.fulfill({
-            json: { ...json, totals: {}, queues: [], series: { step_s: 60, steps: [] }, silent_groups: [1] },
-          });
-        const queues = json.queues.map((/** @type {object} */ queue) => ({
-          ...queue,
-          last_failure: undefined,
-          failed_jobs: undefined,
-          failed_attempts_last_hour: undefined,
-          dropped_last_hour: undefined,
-        }));
-        return route.fulfill({ json: { ...json, queues } });
-      });
-      for (const note of ['This node runs an earlier release', 'Shard 1 is not included']) {
-        await page.goto(nodes[0]);
-        await shows(page, note);
-        await shows(region(page, 'Lost jobs'), '9 dropped in t-old');
-        await shows(page.locator('.queues [data-label=dropped]'), '–');
-        await page.locator('.tile', { hasText: '–dispatched' }).waitFor();
-        isOwnNode = false;
-      }
-      await page.unrouteAll({ behavior: 'ignoreErrors' });
-    },
-  );
+  browserTest('the first page reports losses and unknown counts while a shard is silent', async (page) => {
+    await failing('t-silent', {}, Array(9).fill('no route'));
+    await page.route('**/v1/queues?*range=*', async (route) => {
+      const json = await (await route.fetch()).json();
+      await route.fulfill({ json: { ...json, silent_groups: [1] } });
+    });
+    await page.goto(nodes[0]);
+    await shows(page, 'Shard 1 is not included');
+    await shows(region(page, 'Lost jobs'), '9 dropped in t-silent');
+    await page.locator('.tile', { hasText: '–dispatched' }).waitFor();
+    await page.unrouteAll({ behavior: 'ignoreErrors' });
+  });
 
   browserTest('memory is shown for each shard, and on the first page only if it is low', async (page) => {
     await page.route('**/v1/cluster', async (route) => {
@@ -155,7 +133,7 @@ function triageTests(browserTest, nodes) {
     await visit(page, 'cluster');
     for (const text of ['No failure tolerance', 'has damaged data', 'rebuild it', 'unknown: there is no leader'])
       await shows(page, text);
-    await shows(page.locator('section', { hasText: 'Shard 2' }), 'runs an earlier release');
+    await shows(page.locator('section', { hasText: 'Shard 2' }), 'has made no assessment');
     assert.equal(await page.locator('main .health.good').count(), 0);
     await page.unrouteAll({ behavior: 'ignoreErrors' });
   });

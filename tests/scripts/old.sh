@@ -43,20 +43,9 @@ if [ ! -x "$program" ]; then
             \( -path 'deps/*' ! -name '*.rlib' ! -name '*.rmeta' ! -name '*.so' ! -name '*.d' \) -o -type f -print0 |
             tar -c --null -T - | tar -x -C "$target/debug")
     fi
-    # The dependencies must get the features with which the tests have compiled them.
-    if [ -d "$source/tests/features" ]; then
-        set -- build --package trellis --bin trellis
-    else
-        echo '//! Empty.' >"$source/crates/trellis/tests/options.rs"
-        set -- test --workspace --no-run --test options
-    fi
     # With today's profiles, which end the manifest, the copied dependencies are up to date.
     sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
     sed -n '/^\[profile\./,$p' Cargo.toml >>"$source/Cargo.toml"
-    # The checker is compiled only because the empty test could use it.
-    sed -i '/^trellis-checker = { opt-level/d' "$source/Cargo.toml"
-    # Releases up to 0.3.0 have a prerelease of openraft, whose debug assertions fail during a purge.
-    sed -i '/^openraft\.opt-level/a openraft.debug-assertions = false' "$source/Cargo.toml"
     # A release with another build script may not find the cached RocksDB. These variables make Cargo rebuild the bindings.
     if ! git diff --quiet "$commit" -- crates/store/build; then
         version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/.*+\(.*\)"$/\1/p;}' "$source/Cargo.lock")
@@ -65,7 +54,7 @@ if [ ! -x "$program" ]; then
             [ ! -e "$library" ] || export ROCKSDB_COMPILE=0 ROCKSDB_LIB_DIR="${library%/*}"
         done
     fi
-    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_TARGET_DIR=$target sh tests/scripts/cargo.sh "$@" \
+    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_TARGET_DIR=$target sh tests/scripts/cargo.sh build --package trellis --bin trellis \
         --manifest-path "$source/Cargo.toml" --locked >&2
     # Whoever sees the file sees all of it.
     strip -o "$program.$$" "$target/debug/trellis"

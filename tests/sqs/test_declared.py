@@ -24,7 +24,7 @@ def test_a_declared_queue_equals_one_that_a_client_has_created(cluster, sqs, nam
 
 
 def test_a_queue_that_drops_messages_does_not_match_until_it_is_converted(cluster, sqs, name):
-    cluster.cli("queues", "create", name)
+    cluster.cli("queues", "create", name, "--exhausted", "drop")
     with raises("QueueNameExists"):
         Queue.create(sqs, name)
     cluster.cli("queues", "set", name, "--sqs")

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{Context as _, Result};
 use trellis_testkit::recording::ApiConfig;
 
 use super::{Cluster, host};
@@ -14,16 +13,13 @@ impl Cluster {
         (self.ip(host(node)), API_PORT).into()
     }
 
-    /// Returns the API addresses of all nodes, the address for webhook receivers, and the feature
-    /// level that node 0 reports.
-    pub fn api_config(&self) -> Result<ApiConfig> {
-        let level = self.status(0)?["feature_level"].as_u64();
-        Ok(ApiConfig {
+    /// Returns the API addresses of all nodes, and the address for webhook receivers.
+    pub fn api_config(&self) -> ApiConfig {
+        ApiConfig {
             addresses: (0..self.nodes.len())
                 .map(|node| self.api_address(node))
                 .collect(),
             receiver: self.root_ip(),
-            level: level.context("no feature level")?.try_into()?,
-        })
+        }
     }
 }

@@ -55,7 +55,7 @@ impl OneShotNemesis for Recover {
         }
         cluster.record_event(survivor, NodeEvent::Recovered);
         cluster.wait_until_ready(READY_TIMEOUT)?;
-        let api = cluster.api_config()?.addresses[survivor];
+        let api = cluster.api_config().addresses[survivor];
         let resume_response = http_request(
             api,
             "POST",

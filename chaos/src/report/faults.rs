@@ -85,7 +85,7 @@ pub(super) const FAULTS: &[FaultDefinition] = &[
     fault(41, "a removed node comes back", &["a_removed_node_stops"]),
     fault(42, "a wiped node comes back", &["a_wiped_node_gets_a_new_id_and_replaces_the_dead_voter"]),
     fault(43, "rolling restart", &["a_cluster_survives_the_restart_of_any_and_of_all"]),
-    fault(44, "rolling upgrade and mixed versions", &["is_upgraded_and_rolled_back_with_equal_digests_under_managed_load", "an_upgraded_cluster_keeps_its_level_until_the_upgrade_is_finished", "the_level_rises_only_if_all_support_it_and_no_node_is_joining", "apply_stops_before_an_unsupported_feature_level", "the_feature_level_is_never_lowered"]),
+    fault(44, "rolling upgrade and mixed versions", &["is_upgraded_and_rolled_back_with_equal_digests_under_managed_load", "a_cluster_raises_itself_to_the_serving_level_before_it_accepts_clients", "the_level_rises_only_if_all_support_it_and_no_node_is_joining", "apply_stops_before_an_unsupported_feature_level", "the_feature_level_is_never_lowered"]),
     fault(45, "snapshot install under load, purge racing with it", &["a_node_that_needs_purged_entries_gets_a_snapshot_and_keeps_it", "a_snapshot_built_under_load_lets_the_log_be_purged_up_to_it"]),
     fault(46, "empty or wrong peers at a restart", &["an_empty_node_never_initializes_if_a_cluster_exists", "a_bind_request_with_other_initial_members_is_refused"]),
     fault(47, "backup restored into a new cluster", &["a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it", "one_survivor_recovers_the_cluster_and_an_old_member_stops", "a_directory_of_another_cluster_is_refused_with_both_ids"]),

@@ -107,7 +107,7 @@ pub struct ListedGroup {
     /// The peer addresses of the group's nodes.
     pub addresses: Vec<String>,
     /// The group's feature level at the node's latest check, a few seconds ago. It is `None` if the
-    /// group is unreachable, or runs a release that does not report it.
+    /// group is unreachable.
     pub feature_level: Option<u32>,
 }
 

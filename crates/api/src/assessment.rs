@@ -19,7 +19,7 @@ pub struct Assessment {
     /// How many voters can fail now without stopping the shard. Null if that is unknown. It
     /// includes the vote of a draining voter, so only `may_stop` says whether a voter may stop.
     pub failure_tolerance: Option<u32>,
-    /// Why the tolerance is unknown, or which evidence nodes of an earlier release do not provide.
+    /// Why the tolerance is unknown.
     pub note: Option<String>,
     /// The verdict on each voter.
     pub voters: Vec<VoterVerdict>,

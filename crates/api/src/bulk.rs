@@ -1,6 +1,7 @@
 //! Selections of messages, and actions on them.
 
 use serde::{Deserialize, Serialize};
+use trellis_types::limits::BULK_MESSAGES_MAX;
 use utoipa::ToSchema;
 
 use crate::{
@@ -38,6 +39,10 @@ pub struct Selection {
     pub selection: String,
     /// The number of selected messages.
     pub count: u64,
+    /// The part of `count` that is buried in this queue. `move` skips those messages unless the
+    /// selection has the state `dead`.
+    #[serde(default)]
+    pub buried: u64,
     /// Whether `count` is a lower bound, because counting took too long.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = bool, required = false)]
@@ -104,7 +109,8 @@ pub enum Verb {
     Retry,
     /// Return dead letters to their source queues. Also works on a dead-letter queue.
     Redrive,
-    /// Move them to another queue or plain tube.
+    /// Move them to another queue or plain tube. A buried message becomes ready there, so it is
+    /// moved only if `ids` names it or the selection has the state `dead`.
     Move,
 }
 
@@ -119,4 +125,78 @@ pub struct Progress {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub selection: Option<String>,
+    /// The messages that this request has found and left unchanged, by reason. With `ids`, it
+    /// covers every such ID. With a selection, it omits the messages that are no longer selected.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub skipped: Vec<Skipped>,
+}
+
+/// The messages that an action has skipped for one reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Skipped {
+    /// The reason.
+    pub reason: SkipReason,
+    /// For `source_closed` and `source_missing`: the name of that queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub source: Option<String>,
+    /// The number of messages.
+    pub count: u64,
+    /// The IDs of up to 250 of them. Empty for the reason `changed`.
+    pub ids: Vec<String>,
+}
+
+impl Skipped {
+    /// Messages whose IDs are not known.
+    pub fn counted(reason: SkipReason, count: u64) -> Self {
+        Self {
+            reason,
+            source: None,
+            count,
+            ids: Vec::new(),
+        }
+    }
+
+    /// Adds these messages to the entry of `all` that has the same reason and source.
+    pub fn add_to(self, all: &mut Vec<Self>) {
+        let is_same =
+            |other: &&mut Self| other.reason == self.reason && other.source == self.source;
+        match all.iter_mut().find(is_same) {
+            Some(entry) => {
+                entry.count += self.count;
+                entry.ids.extend(self.ids);
+                entry.ids.truncate(BULK_MESSAGES_MAX);
+            }
+            None if self.count > 0 => all.push(self),
+            None => {}
+        }
+    }
+}
+
+/// Why an action has skipped a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SkipReason {
+    /// The queue has no such message.
+    NotFound,
+    /// A worker holds it.
+    InFlight,
+    /// It is a dead letter, and a worker of its dead-letter queue holds it.
+    InFlightElsewhere,
+    /// It is buried, and the move has not asked for buried messages.
+    Buried,
+    /// It is not a dead letter, so it has no queue to return to.
+    NotDeadLetter,
+    /// The queue to which it would return is closed.
+    SourceClosed,
+    /// The queue to which it would return does not exist.
+    SourceMissing,
+    /// It is already in the target queue.
+    InTarget,
+    /// It changed its state or left the queue during the action.
+    Changed,
+    /// A reason that only a later release knows.
+    #[serde(other)]
+    Unknown,
 }

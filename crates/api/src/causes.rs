@@ -28,6 +28,21 @@ pub struct CauseQuery {
     )]
     #[param(value_type = MessageState, required = false, inline)]
     pub state: Option<MessageState>,
+    /// With the state `dead`: also count the ready and delayed dead letters that the queue holds
+    /// for other queues.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[param(required = false)]
+    pub held: bool,
+    /// Omits the dead letters that the queue holds for other queues whose names start with this
+    /// prefix, if those queues list them. With it, a pass over all queues that have the prefix
+    /// finds each dead letter once.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[param(value_type = String, required = false)]
+    pub except_sources: Option<String>,
 }
 
 /// The messages of one state, grouped by cause.

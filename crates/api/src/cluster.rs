@@ -24,16 +24,15 @@ pub struct Cluster {
     pub leader: Option<String>,
     /// The nodes of its shard.
     pub members: Vec<Member>,
-    /// The memory of its shard. Omitted by earlier releases.
+    /// The memory of its shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Memory, required = false)]
     pub memory: Option<Memory>,
-    /// The bytes of job bodies that the shard can still store, or 0 while it refuses puts. Omitted
-    /// by earlier releases.
+    /// The bytes of job bodies that the shard can still store, or 0 while it refuses puts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u64, required = false)]
     pub job_bytes_free: Option<u64>,
-    /// Whether its shard can lose a node. Omitted by earlier releases.
+    /// Whether its shard can lose a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Assessment, required = false)]
     pub assessment: Option<Assessment>,
@@ -55,16 +54,15 @@ pub struct Group {
     pub silent: bool,
     /// Its leader, if known.
     pub leader: Option<String>,
-    /// Its memory. Omitted if it did not respond, or runs an earlier release.
+    /// Its memory. Omitted if it did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Memory, required = false)]
     pub memory: Option<Memory>,
-    /// The bytes of job bodies that the shard can still store, or 0 while it refuses puts. Omitted
-    /// by earlier releases.
+    /// The bytes of job bodies that the shard can still store, or 0 while it refuses puts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u64, required = false)]
     pub job_bytes_free: Option<u64>,
-    /// Whether it can lose a node. Omitted if it did not respond, or runs an earlier release.
+    /// Whether it can lose a node. Omitted if it did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Assessment, required = false)]
     pub assessment: Option<Assessment>,

@@ -56,13 +56,12 @@ pub struct NewConsumer {
     #[schema(value_type = u32, required = false, maximum = 2_592_000)]
     pub outage_grace_s: Option<u32>,
     /// For `url`: up to 16 headers, with 8 KiB in total, to send with every webhook. They replace
-    /// the current ones. If omitted, the current ones are kept. Requires feature level 3.
+    /// the current ones. If omitted, the current ones are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     pub headers: Option<BTreeMap<String, String>>,
     /// For `url`: text that precedes the message ID in `webhook-id`, such as `eu-` for `eu-msg_41`.
-    /// If omitted, the current prefix is kept; an empty string removes it. Requires feature
-    /// level 3.
+    /// If omitted, the current prefix is kept; an empty string removes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, required = false, max_length = 32, pattern = "^[A-Za-z0-9_-]*$")]
     pub id_prefix: Option<String>,

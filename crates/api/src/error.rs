@@ -14,8 +14,7 @@ use crate::phrases;
 /// cuts the detail there.
 const CREATE_HINT: &str = "; PUT /v1/queues/";
 /// The rest of that advice, which follows the queue's name.
-const CREATE_EFFECT: &str = "creates it; by default, a queue drops a job at its fourth failure or beanstalkd release, \
-    which {\"max_retries\": null} prevents";
+const CREATE_EFFECT: &str = "creates it";
 /// The reason of `queue_not_found` if the state machine reports it, which does not name the queue.
 const UNNAMED_QUEUE: &str = "the queue does not exist";
 
@@ -253,6 +252,12 @@ impl Problem {
         } else {
             self
         }
+    }
+
+    /// Appends a clause to the detail.
+    pub fn with_remark(mut self, remark: &str) -> Self {
+        self.0.detail = format!("{}; {remark}", self.0.detail);
+        self
     }
 
     /// Names the invalid field.

@@ -19,15 +19,6 @@ pub fn parse_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
     let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
     let parsed = serde_json::from_slice(json).map(|Object(object)| object);
     parsed.map_err(|error| {
-        if matches!(
-            json,
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, b'{', ..] | [b'{', 0, ..]
-        ) {
-            return Problem::new(
-                Code::Malformed,
-                "the request is encoded as UTF-16; JSON must be UTF-8",
-            );
-        }
         // Tracking the path allocates for each key, so only invalid requests pay for it.
         let mut tracked = serde_json::Deserializer::from_slice(json);
         match serde_path_to_error::deserialize::<_, Object<T>>(&mut tracked) {

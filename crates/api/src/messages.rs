@@ -211,8 +211,7 @@ impl Encoding {
     }
 }
 
-/// The query of routes that return bodies. Earlier releases ignore it in a pull, so workers can
-/// send it to any node.
+/// The query of routes that return bodies.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct BodyFormat {

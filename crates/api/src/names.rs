@@ -1,9 +1,9 @@
 //! Jobs grouped by name, and the requests that serve beanstalkd applications.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
-use crate::fields::integer;
+use crate::{fields::integer, lenient};
 
 /// The jobs of a queue or plain tube, grouped by the name in their bodies.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -73,17 +73,51 @@ pub struct JobError {
 #[serde(deny_unknown_fields)]
 pub struct FailureReport {
     /// The error. Lists show 200 bytes of it, and history keeps 8 KiB together with `trace`.
-    #[schema(min_length = 1)]
+    /// Invalid characters are replaced, and an empty error becomes `(no message)`.
+    #[serde(default, deserialize_with = "lenient::text")]
+    #[schema(required = false)]
     pub error: String,
     /// The stack trace. Unlike `error`, it is not used to group jobs by cause.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "lenient::text",
+        skip_serializing_if = "String::is_empty"
+    )]
     #[schema(required = false)]
     pub trace: String,
     /// Whether the framework retries the job by deleting it and sending a copy. If so, Trellis
-    /// counts a failed attempt, but not a failed job. Requires feature level 6.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// counts a failed attempt, but not a failed job.
+    #[serde(
+        default,
+        deserialize_with = "lenient::or_default",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     #[schema(required = false)]
     pub will_retry: bool,
+    /// Like the query parameter `attempt`. Prefer that, because releases before 0.9.0 refuse this
+    /// field.
+    #[serde(
+        default,
+        deserialize_with = "integer",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = u64, required = false, minimum = 1, maximum = 4_294_967_295_i64)]
+    pub attempt: Option<u32>,
+}
+
+/// Names the attempt that has failed. Without a parameter, that is the job's latest one. Releases
+/// before 0.9.0 ignore the query, but pass it on to another shard, unlike an unknown header.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ReportQuery {
+    /// For a beanstalkd worker: the value of `reserves` in `stats-job`, read right after the
+    /// reserve.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[param(minimum = 1)]
+    pub attempt: Option<u32>,
+    /// For an SQS worker: the `ReceiptHandle` with which it received the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receipt_handle: Option<String>,
 }
 
 /// A job with the parameters of beanstalkd's `put`.

@@ -108,6 +108,11 @@ pub(crate) struct MessageParams {
     /// Only messages sent at least this many seconds ago.
     #[param(required = false, maximum = 315_360_000)]
     older_s: u64,
+    /// Omits the dead letters that the queue holds for other queues whose names start with this
+    /// prefix, if those queues list them. With it, a pass over all queues that have the prefix
+    /// finds each dead letter once.
+    #[param(required = false)]
+    except_sources: String,
     /// Maximum number of results. Default: 100.
     #[param(required = false, minimum = 1, maximum = 100)]
     limit: u32,

@@ -69,7 +69,7 @@ pub struct Route {
     pub workload: Workload,
     /// Whether `If-Match` and `If-None-Match` apply.
     pub is_conditional: bool,
-    /// Whether the request body has the larger size limit of imports.
+    /// Whether the request body has the larger size limit of imports and failure reports.
     pub is_large: bool,
 }
 

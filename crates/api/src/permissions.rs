@@ -65,8 +65,8 @@ impl Permissions {
         self.0.iter().map(ToString::to_string).collect()
     }
 
-    /// Returns the permissions that every release knows, and then the `convert` permissions.
-    /// Releases before 0.6.0 reject a whole list if it contains one of the latter.
+    /// Returns the permissions other than `convert`, and then the `convert` permissions.
+    /// Groups send each other the latter in a field of their own.
     pub fn split_convert(&self) -> (Self, Self) {
         let grants = self.0.iter().cloned();
         let (convert, others) =

@@ -46,7 +46,6 @@ pub struct Queue {
     #[schema(value_type = SqsSettings, required = false)]
     pub sqs: Option<SqsSettings>,
     /// The number of queues that use this one as their dead-letter queue.
-    // This is `None` in responses of earlier releases, which do not report it.
     #[schema(value_type = u32, required = true)]
     pub dead_letter_sources: Option<u32>,
     /// Messages that are due, including those held back by their key, a pause or a limit.
@@ -82,18 +81,20 @@ pub struct Queue {
     /// has messages of its own.
     #[serde(default)]
     pub ready_dead_letters: u64,
+    /// The dead letters of other queues that it holds, in any state.
+    #[serde(default)]
+    pub held_dead_letters: u64,
     /// The failed jobs in history that have not been retried, dismissed or superseded.
     #[serde(default)]
     pub failed_jobs: u64,
-    /// The failed jobs that have left history without a resolution, until they are dismissed. They
-    /// are counted from feature level 7.
+    /// The failed jobs that have left history without a resolution, until they are dismissed.
     #[serde(default)]
     pub expired_failed_jobs: u64,
     /// Its latest failed delivery. Omitted if none is recorded, as in a plain tube.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = LastFailure, required = false)]
     pub last_failure: Option<LastFailure>,
-    /// Whether it is delivering, and if not, why. Omitted by earlier releases.
+    /// Whether it is delivering, and if not, why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = QueueStatus, required = false)]
     pub status: Option<QueueStatus>,
@@ -207,8 +208,7 @@ pub struct QueueTotals {
     /// The failed jobs in history that have not been retried, dismissed or superseded.
     #[serde(default)]
     pub failed_jobs: u64,
-    /// The failed jobs that have left history without a resolution, until they are dismissed. They
-    /// are counted from feature level 7.
+    /// The failed jobs that have left history without a resolution, until they are dismissed.
     #[serde(default)]
     pub expired_failed_jobs: u64,
 }
@@ -220,17 +220,16 @@ pub struct QueueSummary {
     pub name: String,
     /// False for a plain tube, which does not count `failed_jobs`.
     pub managed: bool,
-    /// Whether it keeps history. If not, `failed_jobs` is 0 even if jobs have failed. Omitted by
-    /// earlier releases.
+    /// Whether it keeps history. If not, `failed_jobs` is 0 even if jobs have failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = bool, required = false)]
     pub keeps_history: Option<bool>,
-    /// The period that its history covers. Omitted without history, and by earlier releases.
+    /// The period that its history covers. Omitted without history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = crate::history::Coverage, required = false)]
     pub history: Option<crate::history::Coverage>,
     /// Whether `failed_jobs` covers all of its history. It does not if history is suspended, or has
-    /// records from below feature level 6. Omitted by earlier releases.
+    /// records from below feature level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = bool, required = false)]
     pub counts_all_failed_jobs: Option<bool>,
@@ -273,18 +272,20 @@ pub struct QueueSummary {
     /// has messages of its own.
     #[serde(default)]
     pub ready_dead_letters: u64,
+    /// The dead letters of other queues that it holds, in any state.
+    #[serde(default)]
+    pub held_dead_letters: u64,
     /// The failed jobs in history that have not been retried, dismissed or superseded.
     #[serde(default)]
     pub failed_jobs: u64,
-    /// The failed jobs that have left history without a resolution, until they are dismissed. They
-    /// are counted from feature level 7.
+    /// The failed jobs that have left history without a resolution, until they are dismissed.
     #[serde(default)]
     pub expired_failed_jobs: u64,
     /// Its latest failed delivery. Omitted if none is recorded, as in a plain tube.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = LastFailure, required = false)]
     pub last_failure: Option<LastFailure>,
-    /// Whether it is delivering, and if not, why. Omitted by earlier releases.
+    /// Whether it is delivering, and if not, why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = QueueStatus, required = false)]
     pub status: Option<QueueStatus>,
@@ -347,7 +348,8 @@ pub struct Preview {
     /// minute.
     #[serde(default)]
     pub discards_history: u64,
-    /// Whether the queue keeps messages that exhaust their retries now, and would drop them.
+    /// Whether the queue keeps messages that exhaust their retries or are rejected now, and would
+    /// drop them.
     #[serde(default)]
     pub starts_dropping: bool,
     /// Whether the proposed consumer has `headers` and they equal the current ones, whose values

@@ -19,7 +19,7 @@ use crate::{
     history::{SearchQuery, SearchResults, Timeline},
     import::ImportedMessages,
     messages::{BodyFormat, InFlight, InFlightQuery, Message, Messages},
-    names::{FailureReport, InsertedJob, JobNames, NewJob},
+    names::{FailureReport, InsertedJob, JobNames, NewJob, ReportQuery},
     openapi::{
         Failure, IdempotencyKey, MessagePage, MessageParams, MessagePath, QueuePath, SchedulePath,
         SearchParams, StateParam, TokenPath, WorkerName, complete_document,
@@ -152,8 +152,7 @@ routes! {
     /// Convert a tube with the default settings
     ///
     /// Works like `trellis tubes convert`, but never changes an existing queue. The tube need not
-    /// exist. Fails with `conversion_limit` if the shard has too many queues. Requires feature
-    /// level 7 and does not raise the level.
+    /// exist. Fails with `conversion_limit` if the shard has too many queues.
     ConvertTube(TubeName, ConversionQuery, ()) -> Conversion {
         post "/v1/queues/{queue}/convert", Convert on Queue at QueueOwner as Command;
         convert_tube(tag = "queues", params(QueuePath, ConversionQuery))
@@ -164,7 +163,8 @@ routes! {
     ///
     /// A queue with messages needs a selection that includes all of them; otherwise nothing is
     /// deleted. If the deletion takes more than 10 s, it continues in the background and
-    /// `not_empty` has a `selection` with which to repeat the request.
+    /// `not_empty` has a `selection` with which to repeat the request. The queue's history is
+    /// deleted too, including its failed jobs.
     DeleteQueue(TubeName, DeleteQuery, ()) -> () {
         delete "/v1/queues/{queue}", Admin on Queue at QueueOwner as BulkChange, is_conditional;
         delete_queue(tag = "queues", params(QueuePath, DeleteQuery))
@@ -184,9 +184,8 @@ routes! {
 
     /// Import messages with their attempts and state
     ///
-    /// Appends up to 100 messages with up to 512 KiB of bodies, or one of up to 2.5 MiB.
-    /// The queue's limits apply, and each message has its own
-    /// `status`. Requires feature level 3 and does not raise the level.
+    /// Appends up to 100 messages with up to 512 KiB of bodies, or one of up to 2.5 MiB. The
+    /// queue's limits apply, and each message has its own `status`.
     ImportMessages(TubeName, (), ImportedMessages) -> SentMessages {
         post "/v1/queues/{queue}/import", Admin on Queue at QueueOwner as Command, is_large;
         import_messages(tag = "messages", params(QueuePath, IdempotencyKey), request_body = ImportedMessages)
@@ -277,12 +276,13 @@ routes! {
     /// Report why a job failed
     ///
     /// For beanstalkd workers, whose protocol cannot carry an error. It records the error for the
-    /// job's latest attempt, and never changes delivery. If the queue keeps history, a job that was
-    /// already deleted is accepted too, and then shows as failed. Requires feature level 5.
-    ReportFailure((TubeName, String), (), FailureReport) -> () {
-        post "/v1/queues/{queue}/messages/{id}/report", Consume on Queue at QueueOwner as Command;
-        report_failure(tag = "messages", params(QueuePath, MessagePath), request_body = FailureReport)
-        204 (description = "The error is recorded")
+    /// job's latest attempt, and never changes delivery. A report that names an earlier attempt is
+    /// ignored. If the queue keeps history, a job that was already deleted is accepted too, and
+    /// then shows as failed. The request may have 4 MiB, and its texts are shortened.
+    ReportFailure((TubeName, String), ReportQuery, FailureReport) -> () {
+        post "/v1/queues/{queue}/messages/{id}/report", Consume on Queue at QueueOwner as Command, is_large;
+        report_failure(tag = "messages", params(QueuePath, MessagePath, ReportQuery), request_body = Option<FailureReport>)
+        204 (description = "The error is recorded, or a later attempt has begun")
     }
 
     /// List messages
@@ -346,8 +346,7 @@ routes! {
 
     /// Dismiss failed jobs
     ///
-    /// Dismissed jobs stay in history, but are no longer counted or retried. Requires feature level
-    /// 6.
+    /// Dismissed jobs stay in history, but are no longer counted or retried.
     DismissFailedJobs(TubeName, (), FailedJobSelection) -> FailedJobProgress {
         post "/v1/queues/{queue}/failed-jobs/dismiss", Admin on Queue at QueueOwner as BulkChange;
         dismiss_failed_jobs(tag = "messages", params(QueuePath), request_body = FailedJobSelection)
@@ -364,7 +363,7 @@ routes! {
     /// Report that a failed job's work is done
     ///
     /// Marks the failed job as superseded. Use this if a framework has retried the job outside this
-    /// queue. Requires feature level 6.
+    /// queue.
     SupersedeFailedJob((TubeName, String), (), ()) -> () {
         post "/v1/queues/{queue}/messages/{id}/supersede", Consume on Queue at QueueOwner as Command;
         supersede_failed_job(tag = "messages", params(QueuePath, MessagePath))

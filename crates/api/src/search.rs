@@ -52,6 +52,10 @@ pub struct Filter {
     /// The minimum age in seconds.
     #[serde(deserialize_with = "integer", skip_serializing_if = "Option::is_none")]
     pub older_s: Option<u64>,
+    /// A prefix of queue names. The dead letters that those queues list are omitted in the queue
+    /// that holds them. [`Self::matches`] cannot check this condition.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub except_sources: Option<String>,
     /// Fields of the form `label.NAME`, until [`Self::check`] moves them to `labels`.
     #[serde(flatten)]
     pub flat_labels: BTreeMap<String, String>,
@@ -89,6 +93,11 @@ pub(crate) struct FilterSchema {
     /// The minimum age in seconds.
     #[schema(value_type = u64, required = false, maximum = 315_360_000)]
     older_s: u64,
+    /// Omits the dead letters that the queue holds for other queues whose names start with this
+    /// prefix, if those queues list them. With it, a pass over all queues that have the prefix
+    /// finds each dead letter once.
+    #[schema(value_type = String, required = false)]
+    except_sources: String,
 }
 
 impl Filter {
@@ -100,6 +109,7 @@ impl Filter {
             "text" => self.text = Some(value.to_owned()),
             "error" => self.error = Some(value.to_owned()),
             "cause" => self.cause = Some(value.to_owned()),
+            "except_sources" => self.except_sources = Some(value.to_owned()),
             "reason" => {
                 self.reason = Some(match value {
                     "attempts" => DeathReason::Attempts,
@@ -132,7 +142,7 @@ impl Filter {
         for (name, value) in std::mem::take(&mut self.flat_labels) {
             if !self.add_param(&name, &value)? {
                 let detail = format!(
-                    "unknown filter field {name:?}; expected key, name, text, labels, label.NAME, reason, error, cause or older_s"
+                    "unknown filter field {name:?}; expected key, name, text, labels, label.NAME, reason, error, cause, older_s or except_sources"
                 );
                 return Err(Problem::malformed(&format!("filter.{name}"), detail));
             }
@@ -183,9 +193,14 @@ impl Filter {
         })
     }
 
-    /// Whether the filter has no conditions.
+    /// Whether the filter has no conditions. `except_sources` does not count, because it only
+    /// avoids duplicates.
     pub fn is_empty(&self) -> bool {
-        *self == Self::default()
+        *self
+            == Self {
+                except_sources: self.except_sources.clone(),
+                ..Self::default()
+            }
     }
 
     /// Whether a message meets all conditions that need no body.
@@ -286,8 +301,6 @@ impl QueryParams for MessageQuery {
             .iter()
             .map(|(name, value)| (format!("label.{name}"), value))
             .collect();
-        // The default is omitted, because earlier releases refuse the parameter `encoding` in this
-        // query.
         let encoding = Some(encoding).filter(|requested| !requested.is_auto());
         let named = (
             ("state", state),
@@ -298,6 +311,7 @@ impl QueryParams for MessageQuery {
             ("error", &filter.error),
             ("cause", &filter.cause),
             ("older_s", filter.older_s),
+            ("except_sources", &filter.except_sources),
             ("cursor", cursor),
             ("limit", limit),
             ("encoding", encoding),

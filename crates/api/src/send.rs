@@ -187,8 +187,7 @@ pub enum DedupMode {
     UntilStarted,
     /// Until the message is acknowledged.
     UntilDone,
-    /// Never: the new message replaces one that has not been delivered yet. Requires feature level
-    /// 5.
+    /// Never: the new message replaces one that has not been delivered yet.
     Latest,
 }
 
@@ -224,6 +223,10 @@ pub struct SentMessage {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Code, required = false)]
     pub code: Option<Code>,
+    /// The explanation of a refusal, for people.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub detail: Option<String>,
 }
 
 /// Whether a message was accepted.

@@ -150,7 +150,7 @@ pub struct Step {
     #[serde(flatten)]
     pub counts: Counts,
     /// The part of `done` that was deleted from plain tubes. These jobs may have succeeded or
-    /// failed. Omitted if a shard runs an earlier release, which does not report it.
+    /// failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u64, required = false)]
     pub done_in_plain_tubes: Option<u64>,

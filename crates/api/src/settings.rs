@@ -57,8 +57,8 @@ pub struct Settings {
     pub per_key: PerKey,
     /// Whether the queue refuses new messages.
     pub closed: bool,
-    // The remaining settings are omitted unless set, so that a client can pass the settings on to
-    // an earlier release.
+    // The remaining settings are omitted unless set, so that a client can pass the settings on to a
+    // release that lacks them.
     /// Seconds for which finished messages and attempts are kept. Omitted if the queue keeps no
     /// history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -144,7 +144,7 @@ patch! {
         #[schema(pattern = "^[A-Za-z0-9+/;.$_()][A-Za-z0-9+/;.$_()-]*$")]
         dead_letter_queue: Option<String>,
         /// What happens to messages that exhaust their retries if there is no dead-letter queue.
-        /// Default: `drop`, or `bury` for a tube that already had jobs.
+        /// Default: `bury`.
         exhausted: Exhausted,
         /// The visibility timeout in seconds, unless the worker requests another. Default: 30.
         processing_timeout_s: u32 = 1..=DURATION_SECONDS_MAX,
@@ -165,16 +165,14 @@ patch! {
         /// Whether the queue refuses new messages.
         closed: bool,
         /// Seconds for which finished messages and attempts are kept; null deletes the history.
-        /// Requires feature level 3.
         history_s: Option<u32> = 1..=RETENTION_SECONDS_MAX,
         /// Maximum size of the message history; failed jobs are deleted last. Default: 1 GiB.
         history_bytes: Option<u64> = 65_536..=JSON_INTEGER_MAX,
         /// Seconds for which unresolved failed jobs are kept; at least `history_s`. With null,
-        /// `history_s` applies to them. A change that has `history_s` but omits this resets it to
-        /// null. Requires feature level 7.
+        /// `history_s` applies to them. A change that omits this resets it to null if it shortens
+        /// `history_s`, or raises that above it.
         failed_history_s: Option<u32> = 1..=RETENTION_SECONDS_MAX,
         /// Where new messages have their key, labels and deduplication ID; null removes all three.
-        /// Requires feature level 5.
         from_body: Option<FromBody>,
         /// Makes it a queue for SQS clients, even if the object is empty. A new queue then gets the
         /// defaults of SQS: unlimited retries without a delay, a retention of four days, and
@@ -194,10 +192,9 @@ patch! {
         ordered: bool,
         /// Serve the key with the fewest messages in flight first, and equal ones in turn.
         fair: bool,
-        /// The delivery rate limit of each key. Requires feature level 5.
+        /// The delivery rate limit of each key.
         rate: Option<Rate>,
-        /// Maximum number of messages per key, above which its sends are refused. Requires feature
-        /// level 5.
+        /// Maximum number of messages per key, above which its sends are refused.
         max_messages: Option<u64> = 1..=JSON_INTEGER_MAX,
     }
 }
@@ -271,9 +268,9 @@ impl ChangedSettings {
         let history = history_s.map_or(base.history, |age| age.map(Seconds));
         let failed_history = match failed_history_s {
             Some(age) => age.map(Seconds),
-            // A user who sets one period expects that no record stays longer, even if a conversion
-            // has chosen a week for failed jobs.
-            None if history_s.is_some() => None,
+            // A user who shortens the history expects that no record stays longer, even if a
+            // conversion has chosen a week for failed jobs.
+            None if history < base.history || history > base.failed_history => None,
             None => base.failed_history,
         };
         if failed_history.is_some() && failed_history < history {
@@ -500,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn a_period_that_is_set_later_also_limits_failed_jobs() {
+    fn only_a_shorter_history_shortens_the_period_of_failed_jobs() {
         let apply = |json: &str, base: &Policy| changes(json).expect("settings").apply(base);
         let converted = apply(
             r#"{"history_s": 60, "failed_history_s": 600}"#,
@@ -509,7 +506,10 @@ mod tests {
         .expect("valid settings");
         for (json, period) in [
             (r#"{"history_bytes": 65536}"#, Some(600)),
-            (r#"{"history_s": 60}"#, Some(60)),
+            (r#"{"history_s": 59}"#, Some(59)),
+            (r#"{"history_s": 60}"#, Some(600)),
+            (r#"{"history_s": 120}"#, Some(600)),
+            (r#"{"history_s": 900}"#, Some(900)),
             (r#"{"history_s": null}"#, None),
             (r#"{"failed_history_s": 90}"#, Some(90)),
         ] {

@@ -12,7 +12,7 @@ use crate::{fields::present, queues::Queue};
 pub struct Stats {
     /// The current state.
     pub queue: Queue,
-    /// The shard that owns the queue. Omitted by an unsharded cluster and by earlier releases.
+    /// The shard that owns the queue. Omitted by an unsharded cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u16, required = false)]
     pub group: Option<GroupId>,

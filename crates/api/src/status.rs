@@ -67,7 +67,8 @@ pub enum QueueCondition {
     RateLimited,
     /// Every ready message waits for an earlier message of its key.
     BlockedByKey,
-    /// It is a dead-letter queue or has only dead letters ready, and no worker takes them.
+    /// It is a dead-letter queue or has only dead letters ready, and no worker takes them. Also
+    /// reported if it has recently buried messages that failed.
     HoldsDeadLetters,
     /// Messages are ready, and its workers are busy with other queues.
     WorkersBusy,

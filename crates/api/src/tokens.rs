@@ -68,7 +68,7 @@ pub struct NewToken {
     )]
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 36_500)]
     pub days: Option<u32>,
-    /// Default: `bearer`. `sqs` requires feature level 3.
+    /// Default: `bearer`. `sqs`
     #[serde(
         default,
         deserialize_with = "present",

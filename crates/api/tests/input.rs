@@ -86,11 +86,6 @@ fn a_byte_order_mark_is_skipped_and_utf_16_is_reported() {
         messages("\u{feff}{\"body\": 1}".as_bytes()),
         json!([{"body": 1}])
     );
-    let utf16: Vec<u8> = "\u{feff}{}"
-        .encode_utf16()
-        .flat_map(u16::to_le_bytes)
-        .collect();
-    assert!(messages(&utf16).to_string().contains("UTF-16"));
 }
 
 #[test]

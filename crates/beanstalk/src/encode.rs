@@ -1,7 +1,7 @@
 //! Converts a session's replies to the beanstalkd wire format.
 
 use bytes::{Bytes, BytesMut};
-use trellis_node::{PinnedBody, SessionReply};
+use trellis_node::{PinnedBody, Reservation, SessionReply};
 use trellis_types::JobId;
 use trellis_wire::beanstalk::{Reply, proxy::Notice, yaml};
 
@@ -19,8 +19,8 @@ pub(crate) enum EncodedReply {
 
 /// A `RESERVED` or `FOUND` reply whose body is pinned but not loaded yet.
 pub(crate) struct PendingBodyReply {
-    /// True for `RESERVED`, and false for `FOUND`.
-    is_reserved: bool,
+    /// Set for `RESERVED`, and not for `FOUND`.
+    reservation: Option<Reservation>,
     job: JobId,
     body: PinnedBody,
 }
@@ -31,7 +31,16 @@ impl PendingBodyReply {
     }
 
     pub(crate) fn is_peek(&self) -> bool {
-        !self.is_reserved
+        self.reservation.is_none()
+    }
+
+    pub(crate) fn reservation(&self) -> Option<&Reservation> {
+        self.reservation.as_ref()
+    }
+
+    /// Returns whether this is a `RESERVED` that must no longer be sent.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.reservation().is_some_and(Reservation::has_ended)
     }
 
     /// Returns whether the body is still in another group.
@@ -42,7 +51,7 @@ impl PendingBodyReply {
     /// See [`PinnedBody::into_local`].
     pub(crate) fn into_local(self) -> impl Future<Output = std::io::Result<Self>> + Send {
         let Self {
-            is_reserved,
+            reservation,
             job,
             body,
         } = self;
@@ -50,7 +59,7 @@ impl PendingBodyReply {
         async move {
             let body = download.await?;
             Ok(Self {
-                is_reserved,
+                reservation,
                 job,
                 body,
             })
@@ -83,7 +92,7 @@ impl PendingBodyReply {
 
     fn with_body(&self, body: Bytes) -> Reply {
         let job = self.job;
-        if self.is_reserved {
+        if self.reservation.is_some() {
             Reply::Reserved { job, body }
         } else {
             Reply::Found { job, body }
@@ -94,16 +103,20 @@ impl PendingBodyReply {
 /// Converts a session's reply (protocol 3.1).
 pub(crate) fn to_wire(reply: SessionReply) -> EncodedReply {
     EncodedReply::Complete(match reply {
-        SessionReply::Reserved { job, body } => {
+        SessionReply::Reserved {
+            job,
+            body,
+            reservation,
+        } => {
             return EncodedReply::NeedsBody(PendingBodyReply {
-                is_reserved: true,
+                reservation: Some(reservation),
                 job,
                 body,
             });
         }
         SessionReply::Found { job, body } => {
             return EncodedReply::NeedsBody(PendingBodyReply {
-                is_reserved: false,
+                reservation: None,
                 job,
                 body,
             });

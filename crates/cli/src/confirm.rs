@@ -12,7 +12,7 @@ use crate::{
 /// Flags of commands that ask for confirmation.
 #[derive(Debug, Args)]
 pub struct ConfirmArgs {
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. Without a terminal, a command that would ask fails instead.
     #[arg(short = 'y', long)]
     pub yes: bool,
     /// Show what would be done without changing anything.
@@ -27,55 +27,55 @@ pub fn confirmed(action: &str, confirm: &ConfirmArgs) -> Result<bool, Failure> {
         print(&format!("would {action}\n"));
         return Ok(false);
     }
-    if confirm.yes {
+    require_yes(ask(action, confirm)?).map(|()| true)
+}
+
+/// Prints what a command is about to lose, and fails unless the user accepts that. A command that
+/// loses nothing needs no confirmation, and neither does a dry run.
+pub fn accept_loss(losses: &[String], confirm: &ConfirmArgs) -> Result<(), Failure> {
+    losses.iter().for_each(|loss| warn(loss));
+    if losses.is_empty() {
+        return Ok(());
+    }
+    require_yes(ask("risk the losses above", confirm)?)
+}
+
+/// Warns of `risk`, and returns whether the user accepts it. Declining is not an error, so that the
+/// caller can offer a safer action.
+pub(crate) fn accepts_risk(
+    risk: &str,
+    question: &str,
+    confirm: &ConfirmArgs,
+) -> Result<bool, Failure> {
+    warn(risk);
+    ask(question, confirm)
+}
+
+/// Prints a warning on standard error.
+pub fn warn(text: &str) {
+    let _ = writeln!(io::stderr(), "warning: {text}");
+}
+
+/// Asks every question of the CLI. `--yes` and `--dry-run` accept without a prompt. Without them, a
+/// missing terminal is an error, because nobody could have agreed.
+fn ask(action: &str, confirm: &ConfirmArgs) -> Result<bool, Failure> {
+    if confirm.yes || confirm.dry_run {
         return Ok(true);
     }
     if !io::stdin().is_terminal() {
         let reason = format!("confirmation required: this would {action}; pass --yes to proceed");
         return Err(Failure::new(Exit::Failed, reason));
     }
-    prompt(action).map(|()| true)
-}
-
-/// Prints warnings about data loss and, on a terminal without `--yes` or `--dry-run`, asks whether
-/// to continue. Scripts only get the warnings.
-pub fn accept_loss(warnings: &[String], confirm: &ConfirmArgs) -> Result<(), Failure> {
-    for warning in warnings {
-        let _ = writeln!(io::stderr(), "warning: {warning}");
-    }
-    if warnings.is_empty() || confirm.yes || confirm.dry_run || !io::stdin().is_terminal() {
-        Ok(())
-    } else {
-        prompt("Continue")
-    }
-}
-
-/// Warns of `risk`, and returns whether the user accepts it. `--yes` and `--dry-run` accept without
-/// a prompt. Declining is not an error, so that the caller can offer a safer action. Fails if a
-/// prompt is needed and there is no terminal.
-pub(crate) fn accepts_risk(
-    risk: &str,
-    question: &str,
-    confirm: &ConfirmArgs,
-) -> Result<bool, Failure> {
-    let _ = writeln!(io::stderr(), "warning: {risk}");
-    if confirm.yes || confirm.dry_run {
-        return Ok(true);
-    }
-    if io::stdin().is_terminal() {
-        Ok(prompt(question).is_ok())
-    } else {
-        confirmed(question, confirm)
-    }
-}
-
-fn prompt(action: &str) -> Result<(), Failure> {
     let mut err = io::stderr().lock();
     // A failure to write the prompt is harmless, because only an explicit yes confirms.
     let _ = write!(err, "{action}? [y/N] ").and_then(|()| err.flush());
     let mut line = String::new();
     let read = io::stdin().read_line(&mut line);
-    if read.is_ok() && matches!(line.trim(), "y" | "Y" | "yes") {
+    Ok(read.is_ok() && matches!(line.trim(), "y" | "Y" | "yes"))
+}
+
+fn require_yes(is_confirmed: bool) -> Result<(), Failure> {
+    if is_confirmed {
         Ok(())
     } else {
         Err(Failure::new(Exit::Failed, "cancelled; nothing was changed"))

@@ -35,8 +35,8 @@ pub enum Exit {
     /// A temporary failure, such as an interrupted command or a node that must restart to rejoin
     /// its cluster. A retry may succeed.
     Temporary = 75,
-    /// The data directory has an unknown format or belongs to a stale or removed member, or the
-    /// cluster's feature level is too new.
+    /// The data directory has an unknown format or belongs to a stale or removed member, the
+    /// cluster's feature level is too new, or a peer is too old.
     Incompatible = 76,
     /// The configuration is invalid.
     Config = 78,

@@ -6,12 +6,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use trellis_api::{
     Code, Operation as _, Problem,
-    bulk::NewSelection,
     from_body::BodySample,
     queues::{Preview, ProposedChange, Queue},
-    routes::{PreviewQueue, SelectMessages},
-    search::Filter,
-    settings::{Settings, validate_settings},
+    routes::PreviewQueue,
+    settings::{Exhausted, Settings, validate_settings},
 };
 
 use crate::{
@@ -28,11 +26,10 @@ pub struct Impact {
     pub(crate) discards_history: u64,
     starts_dropping: bool,
     retention: u64,
-    is_estimate: bool,
     /// Whether the webhook already has exactly the proposed headers.
     pub(crate) same_headers: bool,
     pub(crate) samples: Vec<BodySample>,
-    /// All settings after the change. Earlier releases do not report them.
+    /// All settings after the change. `None` if the cluster has not validated them.
     pub(crate) settings: Option<Settings>,
 }
 
@@ -56,7 +53,6 @@ impl Impact {
     }
 
     fn retention_warning(&self, queue: &str) -> Option<String> {
-        let about = if self.is_estimate { "about " } else { "" };
         let loss = match (self.discards, self.discards_soon) {
             (0, 0) => return None,
             (now, 0) => message_count(now),
@@ -68,7 +64,7 @@ impl Impact {
         };
         let retention = format_duration(self.retention);
         Some(format!(
-            "{queue}: a retention of {retention} discards {about}{loss}"
+            "{queue}: a retention of {retention} discards {loss}"
         ))
     }
 }
@@ -118,14 +114,12 @@ pub fn preview(
     change: &ProposedChange,
     dry_run: bool,
 ) -> Result<Impact, ClientError> {
-    // The settings are also validated locally, because nodes of earlier releases have no preview
-    // route.
+    // The settings are also validated locally, for a dry run with a token that may not preview.
     if let Value::Object(settings) = json!(change.settings) {
         validate(&settings)?;
     }
     let retention = change.settings.retention_s.flatten().map(u64::from);
     let result = client.call(&PreviewQueue::request(queue_name(queue)?, change.clone()));
-    let is_estimate = matches!(&result, Err(error) if error.has_code(Code::RouteNotFound));
     let Preview {
         discards,
         discards_soon,
@@ -135,22 +129,6 @@ pub fn preview(
         samples,
         settings,
     } = match result {
-        Err(_) if is_estimate => {
-            let consumer = json!(change.consumer);
-            let newer_fields = ["outage_grace_s", "headers", "id_prefix"];
-            if let Some(field) = newer_fields
-                .into_iter()
-                .find(|name| consumer.get(name).is_some())
-            {
-                let detail =
-                    format!("the node runs an older release, which does not support {field}");
-                return Err(Problem::malformed(field, detail).into());
-            }
-            match retention {
-                Some(retention) => estimate_discards(client, queue, retention)?,
-                None => Preview::default(),
-            }
-        }
         Err(error) if error.has_code(Code::NotAllowed) && dry_run => {
             let reason = error.failure.message;
             notice(&format!("{queue}: not validated by the cluster: {reason}"));
@@ -163,51 +141,11 @@ pub fn preview(
         discards,
         discards_soon,
         discards_history,
-        starts_dropping,
+        // A user who asks for `drop` has already chosen this loss.
+        starts_dropping: starts_dropping && change.settings.exhausted != Some(Exhausted::Drop),
         retention: retention.unwrap_or_default(),
-        is_estimate,
         same_headers,
         samples,
-    })
-}
-
-/// Returns whether the group of `queue` accepts `failed_history_s`. Asking never raises the level.
-pub fn supports_failed_history(client: &Client, queue: &str) -> Result<bool, ClientError> {
-    let change = parse_body(r#"{"settings": {"history_s": 1, "failed_history_s": 1}}"#)?;
-    let Err(error) = client.call(&PreviewQueue::request(queue_name(queue)?, change)) else {
-        return Ok(true);
-    };
-    match error.code() {
-        // An earlier release refuses the field as unknown, or lacks the route.
-        Some(Code::UpgradeUnfinished | Code::Malformed | Code::RouteNotFound) => Ok(false),
-        // The caller's own preview reports this, or tolerates it in a dry run.
-        Some(Code::NotAllowed) => Ok(false),
-        _ => Err(error),
-    }
-}
-
-/// Estimates how many messages a retention discards, for a node without the preview route. Such a
-/// node can only count messages by the time since they were sent.
-fn estimate_discards(client: &Client, queue: &str, retention: u64) -> Result<Preview, ClientError> {
-    let older_than = |seconds: u64| -> Result<u64, ClientError> {
-        let selection = NewSelection {
-            filter: Filter {
-                older_s: Some(seconds),
-                ..Filter::default()
-            },
-            ..NewSelection::default()
-        };
-        match client.call(&SelectMessages::request(queue_name(queue)?, selection)) {
-            Err(error) if error.has_code(Code::QueueNotFound) => Ok(0),
-            result => Ok(result?.parse()?.count),
-        }
-    };
-    let discards = older_than(retention)?;
-    let discards_soon = older_than(retention.saturating_sub(60))?.saturating_sub(discards);
-    Ok(Preview {
-        discards,
-        discards_soon,
-        ..Preview::default()
     })
 }
 

@@ -1,48 +1,9 @@
 //! Notices for input that is valid but probably a mistake. The command still does what it was told.
 
-use clap::ArgMatches;
-
 use crate::{client::Client, output::notice};
-
-/// A shorter period without a unit was probably meant in hours or days.
-const PLAUSIBLE_PERIOD_MIN_S: u32 = 3_600;
 
 /// The most pages of the list of queues that are searched for a similar name.
 pub(crate) const NAME_PAGES_MAX: usize = 10;
-
-/// The settings that discard data after a period.
-pub(crate) const PERIODS: [&str; 3] = ["retention", "history", "failed_history"];
-
-/// Warns about each flag that discards data after a short period without a unit.
-pub fn check_periods(mut matches: &ArgMatches) {
-    while let Some((_, subcommand)) = matches.subcommand() {
-        matches = subcommand;
-    }
-    for id in PERIODS {
-        let values = matches.try_get_raw(id).ok().flatten();
-        for value in values.into_iter().flatten() {
-            let flag = format!("--{}", id.replace('_', "-"));
-            check_period(&flag, &value.to_string_lossy());
-        }
-    }
-}
-
-/// Warns if `value` is a short period without a unit. `subject` says where it was given.
-pub(crate) fn check_period(subject: &str, value: &str) {
-    if let Some(seconds) = doubtful_period(value) {
-        notice(&format!(
-            "warning: {subject}: {seconds} has no unit and means seconds; write {seconds}d for days, \
-             or {seconds}s to confirm"
-        ));
-    }
-}
-
-fn doubtful_period(value: &str) -> Option<u32> {
-    let seconds = value.trim().parse().ok()?;
-    (1..PLAUSIBLE_PERIOD_MIN_S)
-        .contains(&seconds)
-        .then_some(seconds)
-}
 
 /// Points out each name that is about to be created and resembles an existing one. It ignores
 /// the existing names that the command also uses, for which `is_also_used` is true.
@@ -111,15 +72,6 @@ pub(crate) fn nearest_name<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_short_periods_without_a_unit_are_doubtful() {
-        assert_eq!(doubtful_period("7"), Some(7));
-        assert_eq!(doubtful_period("3599"), Some(3_599));
-        for value in ["0", "3600", "7s", "7d", "off", "unlimited"] {
-            assert_eq!(doubtful_period(value), None, "{value}");
-        }
-    }
 
     #[test]
     fn numbered_names_are_not_misspellings() {

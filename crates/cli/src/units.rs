@@ -12,6 +12,9 @@ pub(crate) type Limit<T> = Option<T>;
 
 pub(crate) const UNLIMITED: &str = "unlimited";
 
+/// A shorter period without a unit was probably meant in hours or days.
+const BARE_PERIOD_MIN_S: f64 = 3_600.0;
+
 /// Parses `90s`, `1h30m` or `1w` as a whole number of `unit`s. A bare number is already in that
 /// unit.
 pub fn duration_in(unit: Duration, text: &str) -> Result<u64, String> {
@@ -109,9 +112,33 @@ pub(crate) fn size(text: &str) -> Result<Limit<u64>, String> {
     or_unlimited(text, bytes)
 }
 
-/// Parses a duration in seconds or `unlimited`.
+/// Refuses a short period without a unit. It is for settings that discard data when the period
+/// ends, where `7` must not silently mean seven seconds.
+pub(crate) fn require_unit(text: &str) -> Result<(), String> {
+    match text.trim().parse::<f64>() {
+        Ok(number) if number > 0.0 && number < BARE_PERIOD_MIN_S => Err(format!(
+            "{number} has no unit; write {number}d for days, or {number}s for seconds"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Parses a period after which data is discarded.
+pub(crate) fn period(text: &str) -> Result<u32, String> {
+    require_unit(text)?;
+    seconds(text)
+}
+
+/// Parses a [`period`] or `unlimited`.
 pub(crate) fn age(text: &str) -> Result<Limit<u32>, String> {
+    require_unit(text)?;
     or_unlimited(text, seconds)
+}
+
+/// Parses a [`period`] of history, or `off`.
+pub(crate) fn history_period(text: &str) -> Result<Limit<u32>, String> {
+    require_unit(text)?;
+    history(text)
 }
 
 /// Parses a rate such as `10/s`, `100/min` or `500/2h`, or `unlimited`.

@@ -31,7 +31,7 @@ use crate::{
         duplicate::watch_duplicates,
         task::{start_participating, watch_feature_level, watch_for_removal},
     },
-    upgrade::tracker::UpgradeTracker,
+    upgrade::{serving::await_serving_level, tracker::UpgradeTracker},
 };
 
 /// Checks the settings against the data directory, and creates the state that the membership tasks
@@ -149,6 +149,7 @@ pub fn start_tasks(
     if context.faults.quarantine_reason.get().is_some() {
         context.enforce_quarantine();
     }
+    context.update_client_block();
 
     tokio::spawn(async move {
         if let Err(error) = peer_server.await {
@@ -171,6 +172,7 @@ pub fn start_tasks(
                 watch_delays(context.clone(), consensus.clone()),
                 control_campaigns(context.clone(), consensus.clone()),
                 watch_feature_level(context.clone(), consensus.clone()),
+                await_serving_level(context.clone()),
                 watch_duplicates(context.clone()),
                 hand_over_while_faulty(context.clone(), consensus.clone()),
                 await_initial_members(context.clone()),

@@ -28,6 +28,7 @@ pub(crate) fn decode_hello(reply: pb::HelloReply) -> HelloResponse {
     HelloResponse {
         from: NodeId(reply.from),
         name: reply.name,
+        version: reply.version,
         cluster: reply.cluster.as_deref().and_then(decode_cluster_id),
         has_log: reply.has_log,
         is_leader: reply.is_leader,

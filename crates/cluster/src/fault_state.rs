@@ -17,6 +17,8 @@ pub(crate) struct FaultState {
     pub(crate) unresolved_divergence: Mutex<Option<(Instant, String)>>,
     /// The operator's message for `Fault::ExpectedElsewhere`.
     pub(crate) expected_elsewhere: OnceLock<String>,
+    /// What keeps the feature level from rising, if `Fault::BelowServingLevel` lasts.
+    pub(crate) level_obstacles: Mutex<Option<String>>,
     /// See `Fault::LowOnDisk`.
     pub(crate) is_low_on_disk: AtomicBool,
     /// See `Fault::Excluded`.

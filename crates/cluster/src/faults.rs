@@ -8,6 +8,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use tracing::{error, info, warn};
 use trellis_api::{assessment::WarningKind, phrases};
 use trellis_consensus::{blocking, time};
+use trellis_queue::SERVING_LEVEL;
 use trellis_types::manual_link;
 
 use crate::{ClusterContext, election::campaign::Fitness, membership::plan::Successor};
@@ -50,11 +51,13 @@ pub(crate) enum Fault {
     Slow,
     /// It is draining, and the cluster can do without it.
     Draining,
+    /// It has not applied [`SERVING_LEVEL`] yet (`upgrade::serving`).
+    BelowServingLevel,
 }
 
 impl Fault {
     /// All faults. If several have a consequence, the first one decides.
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Quarantined,
         Self::ExpectedElsewhere,
         Self::Diverged,
@@ -68,6 +71,7 @@ impl Fault {
         Self::CertificateRefused,
         Self::Slow,
         Self::Draining,
+        Self::BelowServingLevel,
     ];
 
     /// How far the fault lowers the node's rank in an election.
@@ -86,7 +90,8 @@ impl Fault {
             | Self::Diverged
             | Self::LowOnDisk
             | Self::CannotWrite
-            | Self::CertificateRefused => None,
+            | Self::CertificateRefused
+            | Self::BelowServingLevel => None,
         }
     }
 
@@ -110,7 +115,7 @@ impl Fault {
             // `LowOnDisk` and `StalledAlone` apply while these two call for a transfer.
             Self::Excluded | Self::RecentlyStalled => None,
             // The node is still fit.
-            Self::CannotWrite | Self::CertificateRefused => None,
+            Self::CannotWrite | Self::CertificateRefused | Self::BelowServingLevel => None,
         }
     }
 
@@ -130,6 +135,9 @@ impl Fault {
             Self::Quarantined | Self::Diverged | Self::LowOnDisk | Self::Slow => None,
             // These do not keep the node from storing entries.
             Self::ExpectedElsewhere | Self::Resigned => None,
+            // All voters have this fault at once. If none counted, an operator could not remove the
+            // lost member that keeps the level from rising.
+            Self::BelowServingLevel => None,
         }
     }
 
@@ -142,6 +150,7 @@ impl Fault {
             }
             Self::Diverged => Some("the state differs from the leader's"),
             Self::Excluded => Some("low on disk space"),
+            Self::BelowServingLevel => Some("waiting for the feature level to rise"),
             // The node's replies are still correct. A slow or draining node lets each client finish
             // its jobs first.
             Self::Resigned
@@ -185,6 +194,7 @@ impl Fault {
             }
             Self::Slow => context.verdicts.borrow().slow.contains_key(&context.id()),
             Self::Draining => context.is_draining() && !context.drain_progress.lock().is_needed,
+            Self::BelowServingLevel => *context.watch_level().borrow() < SERVING_LEVEL,
         }
     }
 }

@@ -65,7 +65,6 @@ impl MembershipService {
         if is_same_cluster && caller == context.id() {
             duplicate::on_hello_from_duplicate(context, &request).await;
         }
-        let replaced_cluster = context.identity.get().replaced_cluster;
         let ancestors = context.ancestors();
         if !is_same_cluster && let Some(theirs) = theirs {
             if ancestors.contains(&theirs) {
@@ -82,7 +81,7 @@ impl MembershipService {
             let (ours, theirs) = (format_cluster_id(ours), format_cluster_id(theirs));
             warn!(ours, theirs, node = %caller, name = request.name, "handshake from a node of another cluster");
         }
-        let mut progress = if is_same_cluster {
+        let progress = if is_same_cluster {
             self.durable_progress(caller)
         } else {
             DurableProgress::default()
@@ -91,12 +90,6 @@ impl MembershipService {
         if theirs.is_some() && theirs == ours && caller != context.id() {
             let boot_id = BootId(request.boot_id);
             duplicate = duplicate::find_duplicate(context, caller, boot_id, &request.address).await;
-            if duplicate.is_some() && boot_id == BootId::UNKNOWN {
-                // An older version sends no boot ID and does not understand reports of duplicates.
-                // A higher epoch makes it stop too, because it then considers its data directory
-                // stale.
-                progress.epoch.0 += 1;
-            }
             if duplicate.is_none()
                 && let Some(consensus) = context.consensus.get()
                 && consensus.on_address_announced(caller, &request.address)
@@ -127,7 +120,6 @@ impl MembershipService {
             serving_ms: time::millis(context.serving_time()),
             duplicate,
             awaited_members: replacement::awaited_members(context),
-            replaced_cluster: replaced_cluster.map(convert::encode_cluster_id),
             ancestors: ancestors
                 .into_iter()
                 .map(convert::encode_cluster_id)

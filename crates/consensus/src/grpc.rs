@@ -78,10 +78,8 @@ impl Transport for GrpcTransport {
     ) -> BoxFuture<'static, TransportResult<pb::AppendReply>> {
         let (heartbeats, node) = (self.heartbeats.clone(), to.id);
         self.call_peer(to, ChannelKind::Heartbeat, move |mut client| async move {
-            let mut unary_client = client.clone();
             let open = move |requests| async move { client.heartbeats(requests).await };
-            let unary = move |request| async move { unary_client.heartbeat(request).await };
-            let reply = heartbeats.call(node, request, open, unary).await;
+            let reply = heartbeats.call(node, request, open).await;
             reply.map(Response::new)
         })
     }

@@ -488,8 +488,8 @@ mod tests {
     use super::*;
     use crate::raft::LeaderId;
 
-    /// A leader of release 0.3.0 that reads its log during a purge could send entries with a gap
-    /// before them. A follower with stale entries in that gap would keep and apply them.
+    /// If entries had a gap before them, a follower with stale entries in that gap would keep and
+    /// apply them.
     #[test]
     fn entries_with_a_gap_are_refused() {
         let log_id = |index| LogId::new(LeaderId::new(1, NodeId(1)).to_committed(), index);

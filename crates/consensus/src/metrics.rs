@@ -52,8 +52,8 @@ pub struct HeartbeatReply {
     pub received: u64,
     /// The member's last applied index.
     pub applied: u64,
-    /// The member's progress in receiving snapshots. `None` if it runs a release before 0.5.0.
-    pub snapshot: Option<SnapshotProgress>,
+    /// The member's progress in receiving snapshots.
+    pub snapshot: SnapshotProgress,
 }
 
 impl RaftMetrics {

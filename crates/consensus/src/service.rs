@@ -36,10 +36,6 @@ impl pb::raft_server::Raft for RaftService {
         Ok(Response::new(self.0.append(request.into_inner())?))
     }
 
-    async fn heartbeat(&self, request: Request<pb::AppendRequest>) -> GrpcResult<pb::AppendReply> {
-        Ok(Response::new(self.0.heartbeat(request.into_inner()).await?))
-    }
-
     async fn heartbeats(
         &self,
         request: Request<Streaming<pb::AppendRequest>>,

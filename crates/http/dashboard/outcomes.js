@@ -1,6 +1,5 @@
-// Derives what happened to jobs from the API's counters, as "Failed jobs" in
-// docs/guides/concepts.md defines it. Earlier releases omit some counters. A failure report can be
-// counted in a later period than the deletion of its job, so differences are clamped to zero.
+// Derives what happened to jobs from the API's counters, as "Failed jobs" in docs/guides/concepts.md defines it. A
+// failure report can be counted in a later period than the deletion of its job, so differences are clamped to zero.
 
 import { plural } from './text.js';
 

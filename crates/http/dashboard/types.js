@@ -230,7 +230,7 @@
  * @property {string | null} leader
  * @property {Member[]} members
  * @property {Memory} [memory]
- * @property {Assessment} [assessment] Omitted by earlier releases.
+ * @property {Assessment} [assessment]
  * @property {Shard[]} [groups] Present if the cluster has several shards.
  */
 

@@ -2,10 +2,10 @@
 //! delivery that an incident may have affected does not count against its message (ADR 0015).
 //! Leaders learn of incidents from the node's replies to pings and probes.
 //!
-//! A node reports its total number of incidents, which is all that earlier releases read. It also
-//! numbers the incidents that concern a single queue, and reports the latest number of each
-//! recently affected queue. Each leader compares a report with the previous one
-//! ([`IncidentCursor`]), so the node keeps no state about who reads its reports.
+//! A node reports its total number of incidents. It also numbers the incidents that concern a
+//! single queue, and reports the latest number of each recently affected queue. Each leader
+//! compares a report with the previous one ([`IncidentCursor`]), so the node keeps no state about
+//! who reads its reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,6 @@
 use std::io;
 
 use bytes::Bytes;
-use trellis_cluster::AdminError;
 use trellis_consensus::{PinnedBody, blocking};
 use trellis_queue::{
     Command,
@@ -25,9 +24,6 @@ pub enum CommandError {
     /// The command ended without a reply from the state machine.
     #[error(transparent)]
     Submit(#[from] SubmitError),
-    /// The cluster cannot reach the feature level that the command requires.
-    #[error("{}", .0.reason)]
-    FeatureLevel(AdminError),
     /// This node is in drain mode (SIGUSR1) and accepts no new messages.
     #[error("this node is draining")]
     Draining,
@@ -42,12 +38,6 @@ pub enum CommandError {
 impl From<QueueError> for CommandError {
     fn from(error: QueueError) -> Self {
         Self::Refused(error)
-    }
-}
-
-impl From<AdminError> for CommandError {
-    fn from(error: AdminError) -> Self {
-        Self::FeatureLevel(error)
     }
 }
 

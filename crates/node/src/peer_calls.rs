@@ -149,10 +149,8 @@ impl PeerCalls for GrpcPeers {
         let (client, calls) = (self.control_client(leader), self.read_indexes.clone());
         Box::pin(async move {
             let mut client = client?;
-            let mut unary_client = client.clone();
             let open = move |requests| async move { client.read_indexes(requests).await };
-            let unary = move |request| async move { unary_client.read_index(request).await };
-            calls.call(leader, request, open, unary).await
+            calls.call(leader, request, open).await
         })
     }
 

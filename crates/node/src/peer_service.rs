@@ -136,15 +136,6 @@ impl Peer for PeerService {
         ))
     }
 
-    async fn read_index(
-        &self,
-        request: Request<pb::ReadIndexRequest>,
-    ) -> Result<Response<pb::ReadIndexReply>, Status> {
-        let from = sender_node(request.metadata());
-        let reply = self.data_plane.read_index(from, request.into_inner());
-        reply.await.map(Response::new)
-    }
-
     type ReadIndexesStream = BoxStream<'static, Result<pb::ReadIndexReply, Status>>;
 
     async fn read_indexes(

@@ -5,7 +5,6 @@ use std::{sync::LazyLock, time::Duration};
 
 use trellis_api::tokens::Access;
 use trellis_limits::ClientLog;
-use trellis_queue::Feature;
 use trellis_types::TubeName;
 
 use crate::{metrics::NodeMetrics, rights::ClientRights, tube_shares::ShareExhausted};
@@ -17,24 +16,13 @@ static LOG: LazyLock<ClientLog> =
     LazyLock::new(|| ClientLog::for_commands("refusing beanstalkd commands"));
 
 /// Logs and counts a command that needed `access` on `tube`.
-pub(crate) fn report(
-    metrics: &NodeMetrics,
-    client: &ClientRights,
-    access: Access,
-    tube: &str,
-    has_level: bool,
-) {
+pub(crate) fn report(metrics: &NodeMetrics, client: &ClientRights, access: Access, tube: &str) {
     let permission = access.name();
     count(metrics, client, permission);
-    if has_level {
-        LOG.record_for(
-            &client.name,
-            &format_args!("{client} lacks the permission {permission}:{tube}"),
-        );
-    } else {
-        let level = Feature::ClientRights.level();
-        LOG.record_for(&client.name, &format_args!("{client} has no rights, because listen_auth needs feature level {level}: finish this shard's upgrade"));
-    }
+    LOG.record_for(
+        &client.name,
+        &format_args!("{client} lacks the permission {permission}:{tube}"),
+    );
 }
 
 /// Logs and counts a watched tube from which the client may not reserve. No reply tells the client.
@@ -60,10 +48,4 @@ pub(crate) fn report_share(client: &ClientRights, error: ShareExhausted) {
         &client.name,
         &format_args!("{client} cannot create a tube: {error}"),
     );
-}
-
-pub(crate) fn report_ended_session(client: &ClientRights) {
-    LOG.record_for(&client.name, &format_args!(
-        "another shard ended the session of {client} without a reply; if its release lacks listen_auth, upgrade it"
-    ));
 }

@@ -7,7 +7,7 @@ use trellis_queue::{
 use trellis_types::{JobId, ResumeRefusal, Seconds, TubeName};
 use trellis_wire::beanstalk::ProtocolError;
 
-use crate::{PinnedBody, ServerStats};
+use crate::{PinnedBody, Reservation, ServerStats};
 
 /// A reply to a client. The frontend encodes it in its own protocol.
 ///
@@ -27,6 +27,8 @@ pub enum SessionReply {
         job: JobId,
         /// The body stays pinned until the frontend has written it.
         body: PinnedBody,
+        /// The frontend closes the connection if this ends before it has written the job.
+        reservation: Reservation,
     },
     /// The result of a peek.
     Found {
@@ -112,7 +114,7 @@ impl SessionReply {
     pub(crate) fn properties(&self) -> ReplyProperties<'_> {
         let plain = ReplyProperties::default();
         match self {
-            Self::Reserved { job, body } => ReplyProperties {
+            Self::Reserved { job, body, .. } => ReplyProperties {
                 body: Some(body),
                 reserved: Some(*job),
                 ..plain

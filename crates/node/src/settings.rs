@@ -34,8 +34,7 @@ pub struct NodeSettings {
     /// The memory for the bodies that other groups send with their replies. Further bodies stay in
     /// those groups until a client is ready for them.
     pub remote_body_bytes: usize,
-    /// The limit on the large replies between groups that cannot wait for memory: lists of tubes,
-    /// and peeked bodies from older releases.
+    /// The limit on a list of tubes between groups, which cannot wait for memory.
     pub remote_reply_bytes_max: usize,
     /// The maximum jump of cluster time after the whole cluster was down (design 4).
     pub max_downtime: Duration,

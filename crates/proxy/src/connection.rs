@@ -12,13 +12,12 @@ use tokio::{
 };
 use trellis_beanstalk::Socket;
 use trellis_tls::HandshakeValidity;
-use trellis_wire::beanstalk::proxy::Welcome;
 
 use crate::{
+    client_io,
     context::ProxyContext,
     dial::{Dialed, Dialer},
     nodes::{NodeStream, NodeUse},
-    relay,
     reuse::reuse_or_dial,
     session::{Failure, MoveReason, Session, Step},
     spares::Spare,
@@ -56,33 +55,10 @@ pub(crate) async fn serve(
             dialer.dial(None, true).await
         }
     });
-    let Some(mut dialed) = Box::pin(find_first_node(context, &client, &dialer, dialing)).await
-    else {
+    let Some(dialed) = Box::pin(find_first_node(context, &client, &dialer, dialing)).await else {
         return;
     };
-    let Some(welcome) = dialed.welcome.take() else {
-        let node = dialed.node.node();
-        context.relay_log.record(&format_args!(
-            "{node} runs an older release, or its feature level is below 4"
-        ));
-        // A relayed connection would use the wrong tubes.
-        if !state.is_empty() {
-            return;
-        }
-        // The proxy does not know whether this client has a job.
-        let _worker = context.workers.token();
-        context.metrics.relayed_connections.inc();
-        if Box::pin(relay::relay(&client, dialed.stream, &input))
-            .await
-            .is_ok()
-        {
-            client.close_gracefully();
-        }
-        context.metrics.relayed_connections.dec();
-        return;
-    };
-
-    let mut connection = Connection::new(context, &client, &dialer, welcome, dialed, input);
+    let mut connection = Connection::new(context, &client, &dialer, dialed, input);
     connection.session.take_over(state);
     if let Err(failure) = connection.run().await {
         let limit = context.settings.resume_timeout;
@@ -91,7 +67,7 @@ pub(crate) async fn serve(
     }
     let handover = connection.session.handover();
     let last_replies = connection.into_last_replies();
-    if let Ok(Ok(())) = timeout(CLOSE_TIMEOUT, relay::write_all(&client, &last_replies)).await {
+    if let Ok(Ok(())) = timeout(CLOSE_TIMEOUT, client_io::write_all(&client, &last_replies)).await {
         match context.handover.get().zip(handover) {
             Some((hand_over, state)) => hand_over(&client, &state),
             None => client.close_gracefully(),
@@ -181,12 +157,12 @@ impl<'a> Connection<'a> {
         context: &'a ProxyContext,
         client: &'a Socket,
         dialer: &'a Dialer<'a>,
-        welcome: Welcome,
         dialed: Dialed,
         input: BytesMut,
     ) -> Self {
         let now = Instant::now();
-        let mut session = Session::new(welcome, context.settings.resume_timeout, now);
+        let mut session =
+            Session::new(dialed.welcome.clone(), context.settings.resume_timeout, now);
         session.on_client_bytes(&input, now);
         if dialed.has_first_command {
             session.on_first_command_sent(now);
@@ -279,7 +255,7 @@ impl<'a> Connection<'a> {
         let node_event = link.transfer(&session.to_node);
         tokio::select! {
             biased;
-            written = relay::write(client, &session.to_client), if !session.to_client.is_empty() => match written {
+            written = client_io::write(client, &session.to_client), if !session.to_client.is_empty() => match written {
                 Ok(count) => consume(&mut session.to_client, count),
                 Err(_) => session.on_client_lost(),
             },
@@ -292,7 +268,7 @@ impl<'a> Connection<'a> {
                 Ok(LinkEvent::Read(0)) | Err(_) => session.on_node_lost(Instant::now()),
             },
             dialed = search.wait() => *search = Search::Found(Box::new(dialed)),
-            read = relay::read(client, client_input.prepare()), if wants_input => match read {
+            read = client_io::read(client, client_input.prepare()), if wants_input => match read {
                 Ok(0) => session.on_input_ended(),
                 Ok(_) => {
                     session.on_client_bytes(&client_input.bytes, Instant::now());
@@ -330,10 +306,8 @@ impl<'a> Connection<'a> {
     }
 
     fn switch(&mut self, now: Instant) {
-        if let Search::Found(mut dialed) = std::mem::replace(&mut self.search, Search::None)
-            && let Some(welcome) = dialed.welcome.take()
-        {
-            self.session.switch(welcome, now);
+        if let Search::Found(dialed) = std::mem::replace(&mut self.search, Search::None) {
+            self.session.switch(dialed.welcome.clone(), now);
             self.session.on_node_bytes(&dialed.unread, now);
             let previous = std::mem::replace(&mut self.link, Link::new(*dialed));
             self.previous.push(previous);

@@ -51,7 +51,6 @@ pub(crate) struct ProxyContext {
     pub(crate) refusal_log: ClientLog,
     pub(crate) move_log: ClientLog,
     pub(crate) failure_log: ClientLog,
-    pub(crate) relay_log: ClientLog,
 }
 
 impl ProxyContext {
@@ -71,7 +70,6 @@ impl ProxyContext {
             refusal_log: ClientLog::new("refusing connections"),
             move_log: ClientLog::new("moved sessions to another node").with_one_reason(),
             failure_log: ClientLog::new("closing connections whose session cannot continue"),
-            relay_log: ClientLog::new("relaying connections without failover"),
         }
     }
 }

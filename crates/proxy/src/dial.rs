@@ -37,8 +37,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Dialed {
     pub(crate) stream: Box<dyn NodeStream>,
     pub(crate) node: NodeUse,
-    /// `None` if the node cannot resume sessions. The connection is then an ordinary one.
-    pub(crate) welcome: Option<Welcome>,
+    pub(crate) welcome: Welcome,
     /// What the node has sent after its reply.
     pub(crate) unread: BytesMut,
     /// Set if the proxy uses TLS.
@@ -77,7 +76,7 @@ impl<'a> Dialer<'a> {
     /// resume a session of that cluster. `is_urgent` means that the client has no working node.
     pub(crate) async fn dial(&self, cluster: Option<String>, is_urgent: bool) -> Dialed {
         let nodes = &self.context.nodes;
-        let rank = |node: &Node, welcome: Option<&Welcome>| {
+        let rank = |node: &Node, welcome: &Welcome| {
             let rank = self.rank(node, welcome, cluster.as_deref()).ok();
             rank.filter(|rank| is_urgent || *rank == Rank::Preferred)
         };
@@ -87,7 +86,7 @@ impl<'a> Dialer<'a> {
             let ranked = candidates.filter_map(|node| {
                 let rank = match node.health() {
                     Health::Unknown => Rank::Preferred,
-                    Health::Usable { welcome, .. } => rank(&node, welcome.as_ref())?,
+                    Health::Usable { welcome, .. } => rank(&node, &welcome)?,
                     Health::Unusable {
                         error: DialError::Closed,
                         ..
@@ -133,13 +132,11 @@ impl<'a> Dialer<'a> {
                         pending.swap_remove(index);
                     }
                     if let Some(dialed) = dialed
-                        && let Some(rank) = rank(&node, dialed.welcome.as_ref())
+                        && let Some(rank) = rank(&node, &dialed.welcome)
                         && (rank == Rank::Preferred
                             || best_untried(&pending, &closed_by).is_none_or(|(best, _)| rank <= best))
                     {
-                        if let Some(welcome) = &dialed.welcome {
-                            *node.cluster.lock() = Some(welcome.cluster.clone());
-                        }
+                        *node.cluster.lock() = Some(dialed.welcome.cluster.clone());
                         return dialed;
                     }
                     if matches!(node.health(), Health::Unusable { error: DialError::Closed, .. }) {
@@ -169,20 +166,16 @@ impl<'a> Dialer<'a> {
     fn rank(
         &self,
         node: &Node,
-        welcome: Option<&Welcome>,
+        welcome: &Welcome,
         cluster: Option<&str>,
     ) -> Result<Rank, &'static str> {
-        match (welcome, cluster) {
-            (None, None) => Ok(Rank::Preferred),
-            (None, Some(_)) => Err("it runs an older release"),
-            (Some(welcome), Some(cluster)) if welcome.cluster != cluster => {
+        match cluster {
+            Some(cluster) if welcome.cluster != cluster => {
                 Err("it belongs to another shard or cluster")
             }
-            (Some(welcome), None) if self.context.nodes.is_foreign(node, &welcome.cluster) => {
-                Ok(Rank::Foreign)
-            }
-            (Some(welcome), _) if welcome.is_slow => Ok(Rank::Slow),
-            (Some(_), _) => Ok(Rank::Preferred),
+            None if self.context.nodes.is_foreign(node, &welcome.cluster) => Ok(Rank::Foreign),
+            _ if welcome.is_slow => Ok(Rank::Slow),
+            _ => Ok(Rank::Preferred),
         }
     }
 
@@ -191,7 +184,7 @@ impl<'a> Dialer<'a> {
         let describe = |node: Arc<Node>| {
             let error = match node.health() {
                 Health::Unusable { error, .. } => return format!("{node}: {error}"),
-                Health::Usable { welcome, .. } => self.rank(&node, welcome.as_ref(), cluster).err(),
+                Health::Usable { welcome, .. } => self.rank(&node, &welcome, cluster).err(),
                 Health::Unknown => None,
             };
             format!("{node}: {}", error.unwrap_or(describe_silence(&node)))
@@ -248,8 +241,7 @@ impl<'a> Dialer<'a> {
             .greet(spare.stream, node, spare.handshake, first_command)
             .await
             .ok()?;
-        let welcome = dialed.welcome.as_ref()?;
-        if self.rank(&spare.node, Some(welcome), None) != Ok(Rank::Preferred) {
+        if self.rank(&spare.node, &dialed.welcome, None) != Ok(Rank::Preferred) {
             return None;
         }
         self.context.metrics.reused_connections.inc();
@@ -287,8 +279,12 @@ impl<'a> Dialer<'a> {
             }
         };
         let welcome = match reply {
-            Ok(NodeMessage::Notice(Notice::Welcome(welcome))) => Some(welcome),
-            Ok(NodeMessage::Reply(Reply::UnknownCommand)) => None,
+            Ok(NodeMessage::Notice(Notice::Welcome(welcome))) => welcome,
+            Ok(NodeMessage::Reply(Reply::UnknownCommand)) => {
+                return Err(io::Error::other(
+                    "it cannot resume sessions: it is beanstalkd, another proxy or an old release",
+                ));
+            }
             Ok(NodeMessage::Notice(Notice::Unavailable)) => {
                 return Err(io::Error::other("it is draining or has no leader"));
             }

@@ -9,6 +9,7 @@
 //! its I/O. `nodes` has the health of the nodes, `probe` updates it, and `dial` chooses and
 //! connects to one. The network is a parameter, so that the simulation runs the same code as `tcp`.
 
+mod client_io;
 mod connection;
 mod context;
 mod dial;
@@ -16,7 +17,6 @@ mod metrics;
 mod nodes;
 mod probe;
 mod proxy;
-mod relay;
 mod reuse;
 mod session;
 mod spares;

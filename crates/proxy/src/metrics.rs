@@ -22,7 +22,6 @@ type NodeLabels = [(&'static str, String); 1];
 #[derive(Clone, Debug)]
 pub struct ProxyMetrics {
     pub(crate) connections: Gauge,
-    pub(crate) relayed_connections: Gauge,
     pub(crate) refused_connections: Counter,
     pub(crate) spare_connections: Gauge,
     pub(crate) reused_connections: Counter,
@@ -40,10 +39,6 @@ impl Default for ProxyMetrics {
         let mut set = MetricSet::default();
         let metrics = Self {
             connections: set.gauge("connections", "Open client connections"),
-            relayed_connections: set.gauge(
-                "relayed_connections",
-                "Open client connections without failover, because they were opened below feature level 4",
-            ),
             refused_connections: set.counter(
                 "refused_connections",
                 "Client connections that were closed at the connection limit",

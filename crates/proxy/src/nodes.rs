@@ -43,8 +43,7 @@ pub struct NodeAddress {
 pub(crate) enum Health {
     Unknown,
     Usable {
-        /// `None` if the node cannot resume sessions.
-        welcome: Option<Welcome>,
+        welcome: Welcome,
         at: Instant,
     },
     Unusable {
@@ -235,7 +234,7 @@ impl Node {
     /// Returns whether the node has accepted the latest new connection, and is not slow.
     pub(crate) fn is_working(&self) -> bool {
         matches!(&*self.health.lock(), Health::Usable { welcome, .. }
-            if welcome.as_ref().is_none_or(|welcome| !welcome.is_slow))
+            if !welcome.is_slow)
     }
 
     /// Returns the number of connections that sessions and probes are using.

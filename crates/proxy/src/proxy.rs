@@ -90,7 +90,6 @@ impl Proxy {
             &context.refusal_log,
             &context.move_log,
             &context.failure_log,
-            &context.relay_log,
         ] {
             log.flush();
         }
@@ -145,14 +144,7 @@ impl Proxy {
         let dialer = Dialer::new(&self.context, None);
         let dialed = timeout(CHECK_TIMEOUT, dialer.dial(None, true)).await;
         let dialed = dialed.map_err(|_| dialer.describe_errors(None))?;
-        let limitation = match dialed.welcome {
-            Some(_) => "",
-            None => ", but cannot resume sessions below feature level 4",
-        };
-        Ok(format!(
-            "{} accepts clients{limitation}",
-            dialed.node.node()
-        ))
+        Ok(format!("{} accepts clients", dialed.node.node()))
     }
 
     /// Hands out no more jobs, and serves the clients until they have finished those that they

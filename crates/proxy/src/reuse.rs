@@ -8,10 +8,10 @@ use trellis_beanstalk::Socket;
 use trellis_wire::beanstalk::{DecodeStep, Decoder, Request};
 
 use crate::{
+    client_io,
     context::ProxyContext,
     dial::{Dialed, Dialer, NEXT_ATTEMPT_DELAY},
     nodes::NodeUse,
-    relay,
 };
 
 /// How long the hello waits for the client's first command, so that both share a round trip.
@@ -60,7 +60,7 @@ pub(crate) async fn reuse_or_dial(
 async fn read_tube_command(client: &Socket, input: &mut BytesMut) -> Option<Request> {
     input.reserve(FIRST_COMMAND_BYTES);
     // If the client has left, the session notices that at its own first read.
-    timeout(FIRST_COMMAND_TIMEOUT, relay::read(client, input))
+    timeout(FIRST_COMMAND_TIMEOUT, client_io::read(client, input))
         .await
         .ok()?
         .ok()?;

@@ -27,8 +27,7 @@ pub struct Annotations {
     /// and no schedule uses it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub of_schedule: bool,
-    /// The settings that apply only to SQS requests. This field, `tags` and `allowed_sources`
-    /// require feature level 3.
+    /// The settings that apply only to SQS requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sqs: Option<Value>,
     /// The tags that SQS clients have set.
@@ -63,11 +62,10 @@ pub struct Consumer {
     /// The configured grace period for outages; see [`Self::outage_grace`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage_grace_s: Option<u32>,
-    /// Custom headers that are sent with every webhook. They require feature level 3.
+    /// Custom headers that are sent with every webhook.
     #[serde(default, skip_serializing_if = "Headers::is_empty")]
     pub headers: Headers,
-    /// The text that precedes the message ID in the `webhook-id` header. It requires feature
-    /// level 3.
+    /// The text that precedes the message ID in the `webhook-id` header.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id_prefix: String,
     /// Whether the queue had no concurrency limit and got the default one when this webhook was

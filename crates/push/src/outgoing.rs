@@ -5,7 +5,7 @@
 //! keeps a restore drill from sending webhooks to real receivers.
 
 use serde::{Deserialize, Serialize};
-use trellis_node::{CommandError, ManagedCommand as _, Node};
+use trellis_node::{CommandError, Node};
 use trellis_queue::{
     Machine,
     managed::{DocumentKind, QueueError, ReplaceDocument},
@@ -89,8 +89,6 @@ pub(crate) async fn set_paused(
             value: Some(value.clone().into()),
             send: None,
         };
-        let command = replace.clone().into_command();
-        node.cluster().require_level(command.level()).await?;
         match node.data_plane().execute(replace).await {
             Err(CommandError::Refused(QueueError::Conflict(_))) => {}
             result => return result.map(drop),

@@ -9,11 +9,9 @@ use trellis_types::{
 };
 
 use crate::{
-    Feature, ReplacedCluster, RoutingTable, WorkerInfo,
-    level::managed_level,
+    ReplacedCluster, RoutingTable, WorkerInfo,
     managed::{
-        BulkCommand, DocumentKind, DropQueue, Message, PullCommand, ReplaceDocument, SendCommand,
-        SetQueue, SettleCommand,
+        BulkCommand, DropQueue, PullCommand, ReplaceDocument, SendCommand, SetQueue, SettleCommand,
     },
 };
 
@@ -82,7 +80,6 @@ pub enum Command {
         /// The length of the pause. 0 ends a running pause.
         delay: Seconds,
         /// Whether the tube exists until the pause ends, even if it is empty and no client uses it.
-        /// Requires feature level 5.
         lasting: bool,
     },
     /// Completes the session's blocked reserve, if it has one, with `TIMED_OUT`. The node submits
@@ -98,18 +95,18 @@ pub enum Command {
         lost: bool,
         /// If the cluster closed the connection, the reservations that the client received are
         /// orphaned for at most this many milliseconds. 0 releases them, and ends a resumable
-        /// session for good. Ignored below feature level 4.
+        /// session for good.
         keep_ms: u64,
     },
     /// Wraps a `ReserveJob`, `Delete`, `Release`, `Bury` or `Touch`, which first takes over the
-    /// job's reservation if it is orphaned or its node is suspended. Requires feature level 4.
+    /// job's reservation if it is orphaned or its node is suspended.
     ///
     /// If a session of another active node holds the job, the reply is
     /// [`CommandReply::ReservedBy`](crate::CommandReply::ReservedBy), and the claiming session's
     /// later commands in the batch are skipped.
     Claim(Box<Command>),
     /// Keeps a paused tube until its pause ends, even without references. The node submits this on
-    /// its own behalf. Requires feature level 4.
+    /// its own behalf.
     KeepPause(TubeName),
     /// Records whether any session of the node uses or watches `tube`, which keeps the tube in
     /// existence (design 7.8). The node submits this on its own behalf. It is idempotent and never
@@ -134,12 +131,12 @@ pub enum Command {
     Bulk(Box<BulkCommand>),
     /// Creates, replaces or deletes a document by compare-and-swap (design 16.6).
     ReplaceDocument(Box<ReplaceDocument>),
-    /// Describes the session's worker until the session is closed. Requires feature level 3.
+    /// Describes the session's worker until the session is closed.
     Identify(Arc<WorkerInfo>),
     /// Executes a write of a resumable session and records its reply, unless another session has
-    /// resumed it (ADR 0022). Requires feature level 4.
+    /// resumed it (ADR 0022).
     Numbered(Box<NumberedCommand>),
-    /// Makes this session the owner of a resumable session. Requires feature level 4.
+    /// Makes this session the owner of a resumable session.
     Resume(Box<ResumeCommand>),
     /// Stands for a command in a valid batch that could not be decoded. Every node rejects it in
     /// the same way, with [`CommandReply::Undecodable`](crate::CommandReply::Undecodable).
@@ -151,60 +148,6 @@ pub enum Command {
     clippy::match_wildcard_for_single_variants
 )]
 impl Command {
-    /// Returns the feature level that the command requires. It must not enter the log before the
-    /// state machine has reached that level.
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::Send(send) => {
-                let levels = send.messages.iter().map(Message::level);
-                levels.fold(Feature::ManagedQueues.level(), u32::max)
-            }
-            Self::SetQueue(set) => {
-                let uses = [(Feature::AutomaticConversion, set.queues_max.is_some())];
-                managed_level(uses).max(set.policy.level())
-            }
-            Self::DropQueue(drop) => {
-                managed_level([(Feature::PurgeOnDelete, drop.purge.is_some())])
-            }
-            Self::Pull(pull) => managed_level([
-                (Feature::PullById, pull.only_message.is_some()),
-                (Feature::ConsecutivePulls, pull.consecutive),
-                (Feature::ProvisionalLeases, pull.provisional_after.is_some()),
-            ]),
-            Self::Settle(settle) => managed_level([
-                (Feature::ProvisionalLeases, settle.is_confirmation()),
-                (Feature::FailureReports, settle.has_report()),
-                (Feature::FailedJobs, settle.tracks_failed_jobs()),
-                (Feature::RetainedFailedJobs, settle.retains_failed_jobs()),
-            ]),
-            Self::ReplaceDocument(replace) => {
-                managed_level([(Feature::Sqs, replace.kind == DocumentKind::Task)])
-            }
-            Self::Bulk(_) => Feature::ManagedQueues.level(),
-            Self::Identify(_) => Feature::WorkerIdentity.level(),
-            Self::Claim(_) => Feature::OrphanedReservations.level(),
-            Self::KeepPause(_) => Feature::KeptPauses.level(),
-            Self::PauseTube { lasting: true, .. } => Feature::LastingPauses.level(),
-            Self::Numbered(_) | Self::Resume(_) => Feature::ResumableSessions.level(),
-            // An older release ignores the fields of `CloseSession` that it does not know.
-            Self::Put { .. }
-            | Self::Reserve { .. }
-            | Self::ReserveJob { .. }
-            | Self::Delete { .. }
-            | Self::Release { .. }
-            | Self::Bury { .. }
-            | Self::Touch { .. }
-            | Self::Kick { .. }
-            | Self::KickChunk { .. }
-            | Self::KickJob { .. }
-            | Self::PauseTube { .. }
-            | Self::CancelReserve
-            | Self::CloseSession { .. }
-            | Self::TubeRef { .. }
-            | Self::Undecodable => 1,
-        }
-    }
-
     /// Returns how batches, sessions and `apply` treat the command.
     #[inline]
     pub fn properties(&self) -> CommandProperties {
@@ -325,8 +268,7 @@ pub struct ResumeCommand {
 }
 
 /// The reservations of a closing session that its client never received, for example because they
-/// were made after it disconnected (design 7.9). They do not count as attempts. Ignored below
-/// feature level 2.
+/// were made after it disconnected (design 7.9). They do not count as attempts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct UndeliveredJobs {
     /// Selects the reservations with this sequence number or a higher one; see
@@ -354,14 +296,14 @@ pub enum LeaderCommand {
     /// reserves, and then releases its jobs.
     ExpireIncarnation(IncarnationId),
     /// Like [`Self::ExpireIncarnation`], but orphans the reservations of beanstalkd clients instead
-    /// of releasing them. Requires feature level 4.
+    /// of releasing them.
     OrphanReservations {
         incarnation: IncarnationId,
         /// The latest time at which the orphaned reservations end.
         until: Timestamp,
     },
     /// Releases the jobs that were reserved for an incarnation after its delivery lease expired. No
-    /// client has received those reservations (design 7.9). Requires feature level 2.
+    /// client has received those reservations (design 7.9).
     RevokeReservations {
         incarnation: IncarnationId,
         /// The expiry of the delivery lease.
@@ -374,27 +316,24 @@ pub enum LeaderCommand {
     /// Permanently removes a node: ends its incarnation, and prevents its ID from opening another.
     RetireNode(NodeId),
     /// Gives this cluster a group number, which becomes part of its job IDs. Ignored if the cluster
-    /// has ever had a job, has skipped IDs, or already has a nonzero group number. Requires feature
-    /// level 2.
+    /// has ever had a job, has skipped IDs, or already has a nonzero group number.
     JoinGroups(GroupId),
-    /// Replaces the routing table. Ignored unless the new version is higher. Requires feature
-    /// level 2.
+    /// Replaces the routing table. Ignored unless the new version is higher.
     SetRouting(Box<RoutingTable>),
     /// Records a cluster fault. A delivery that is in progress now does not count as failed if it
-    /// times out or loses its connection. Requires feature level 3.
+    /// times out or loses its connection.
     RecordFault,
     /// Confirms that every fault up to this time is in the log, so that deliveries whose deadline
-    /// had passed by then may time out. Requires feature level 3.
+    /// had passed by then may time out.
     ConfirmHealth(Timestamp),
-    /// Like [`Self::RecordFault`], but only for the deliveries of one queue. Requires feature
-    /// level 4.
+    /// Like [`Self::RecordFault`], but only for the deliveries of one queue.
     RecordQueueFault(TubeName),
-    /// See [`MetaRow::skip_ids`](crate::MetaRow::skip_ids). Requires feature level 4.
+    /// See [`MetaRow::skip_ids`](crate::MetaRow::skip_ids).
     SkipIds(u64),
-    /// See [`MetaRow::record_replaced`](crate::MetaRow::record_replaced). Requires feature level 4.
+    /// See [`MetaRow::record_replaced`](crate::MetaRow::record_replaced).
     RecordReplaced(ReplacedCluster),
     /// Records how far a node lags in applying log entries. Workers that wait on that node are then
-    /// given the ready jobs that no other worker has taken (design 6.5). Requires feature level 5.
+    /// given the ready jobs that no other worker has taken (design 6.5).
     SetLag {
         incarnation: IncarnationId,
         /// How late the node is. 0 means that it has caught up.
@@ -418,15 +357,12 @@ pub enum Setting {
     WatchNamesMax(u32),
     /// Raises the feature level, which all members must support. A lower value is ignored.
     FeatureLevel(u32),
-    /// The maximum total size of the message history of all queues. 0 suspends recording. Requires
-    /// feature level 3.
+    /// The maximum total size of the message history of all queues. 0 suspends recording.
     HistoryBytesMax(u64),
     /// Identifies the cluster that records the message history. The value changes after a restore
-    /// or recovery, and the history is then marked as incomplete up to that time. Requires feature
-    /// level 3.
+    /// or recovery, and the history is then marked as incomplete up to that time.
     HistoryClusterId(u64),
     /// The maximum number of jobs in each plain tube, and in each queue that has no
-    /// [`messages_max`](crate::managed::Policy::messages_max). 0 is unlimited. Requires feature
-    /// level 4.
+    /// [`messages_max`](crate::managed::Policy::messages_max). 0 is unlimited.
     DefaultMessagesMax(u64),
 }

@@ -9,7 +9,7 @@ use trellis_types::{
 };
 
 use crate::{
-    Feature, Key, ReplacedCluster, ResumableRow, RoutingTable, TubeId, WorkerInfo, WorkerRow,
+    Key, ReplacedCluster, ResumableRow, RoutingTable, TubeId, WorkerInfo, WorkerRow,
     managed::{
         AttributesRow, CountersRow, DedupRow, DocumentRow, HistorySegmentRow, MessageGroupRow,
         PullOptions, QueueRow, TimeSeriesRow,
@@ -66,11 +66,9 @@ pub struct MetaRow {
     pub feature_level: u32,
     /// The IDs of removed nodes, in ascending order. They can never open an incarnation again.
     pub retired: Vec<NodeId>,
-    /// Reservations with a lower sequence number were in progress during a cluster fault. It is 0
-    /// below feature level 3.
+    /// Reservations with a lower sequence number were in progress during a cluster fault.
     pub fault_sequence: u64,
-    /// See [`LeaderCommand::ConfirmHealth`](crate::LeaderCommand::ConfirmHealth). It is 0 below
-    /// feature level 3.
+    /// See [`LeaderCommand::ConfirmHealth`](crate::LeaderCommand::ConfirmHealth).
     pub health_confirmed: Timestamp,
     /// The value of `next_job` when the cluster reached feature level 3, or 0 below that level.
     pub first_level_3_job: u64,
@@ -79,12 +77,12 @@ pub struct MetaRow {
     /// 0 until the leader sets it.
     pub history_cluster_id: u64,
     /// The periods that do not count toward retention, oldest first. Each restore from a backup
-    /// adds one. Empty below feature level 4.
+    /// adds one.
     pub retention_pauses: Vec<RetentionPause>,
-    /// 0 if there is no such limit, and below feature level 4.
+    /// 0 if there is no such limit.
     pub default_messages_max: u64,
     /// The clusters that this one descends from, and those that were replaced as other groups,
-    /// oldest first. Empty below feature level 4.
+    /// oldest first.
     pub replaced_clusters: Vec<ReplacedCluster>,
 }
 
@@ -104,17 +102,8 @@ impl MetaRow {
     ///
     /// Only this row changes, so a restore can apply it directly to the rows of a backup.
     pub fn raise_level(&mut self, level: u32) {
-        let before = self.feature_level;
-        let begins =
-            |feature: Feature| feature.is_enabled_at(level) && !feature.is_enabled_at(before);
-        if begins(Feature::ExcusedFaults) {
-            // Lower levels did not record faults, so assume one for every reservation in progress.
-            self.fault_sequence = self.next_sequence;
-        }
-        if begins(Feature::CurrentTimeout) {
-            self.first_level_3_job = self.next_job;
-        }
-        self.feature_level = before.max(level);
+        self.leave_earlier_levels(level);
+        self.feature_level = self.feature_level.max(level);
     }
 
     /// Skips job IDs and sequence numbers that a lost cluster may have assigned, after a restore or
@@ -176,9 +165,8 @@ impl MetaRow {
 pub struct TubeRow {
     pub id: TubeId,
     pub name: TubeName,
-    /// The incarnations whose sessions use or watch the tube, in ascending order. From feature
-    /// level 4, this may include the all-zero incarnation, which keeps a paused tube until its
-    /// pause ends.
+    /// The incarnations whose sessions use or watch the tube, in ascending order. This may include
+    /// the all-zero incarnation, which keeps a paused tube until its pause ends.
     pub references: Vec<IncarnationId>,
     /// The length of the current pause, or 0 if the tube is not paused.
     pub pause: Seconds,
@@ -204,13 +192,12 @@ pub struct JobRow {
     pub priority: Priority,
     /// The delay that was last requested.
     pub delay: Seconds,
-    /// The time to run. From feature level 3, 0 means that a message uses its queue's processing
-    /// timeout.
+    /// The time to run. 0 means that a message uses its queue's processing timeout.
     pub ttr: Seconds,
     pub created: Timestamp,
     pub state: JobState,
-    /// When a ready job became ready. 0 in other states, if it has been ready since it was created,
-    /// and below feature level 4.
+    /// When a ready job became ready. 0 in other states, and if it has been ready since it was
+    /// created.
     pub ready_since: Timestamp,
     /// The number of reservations so far. It is also the fencing token of the current one.
     pub reserves: u32,
@@ -251,8 +238,7 @@ pub enum JobState {
         sequence: u64,
         /// 0 if the reservation was made below feature level 2, or if a `touch` took it over.
         reserved_at: Timestamp,
-        /// The TTR that was granted when the reservation began. It is 0 in a plain tube and below
-        /// feature level 3.
+        /// The TTR that was granted when the reservation began. It is 0 in a plain tube.
         initial_ttr: Seconds,
     },
     Buried {
@@ -274,10 +260,10 @@ pub struct IncarnationRow {
     pub last_seq: u64,
     /// Whether it is suspended, so that its blocked reserves receive no jobs.
     pub suspended: bool,
-    /// Whether the node applies entries late. Always false below feature level 5.
+    /// Whether the node applies entries late.
     pub lagging: bool,
     /// How late the node applies entries, rounded up to a multiple of 500 ms. 0 if the node is not
-    /// lagging, and always 0 below feature level 6.
+    /// lagging.
     pub lag_ms: u64,
 }
 

@@ -20,7 +20,7 @@ use trellis_types::NodeId;
 pub struct BootId(pub u64);
 
 impl BootId {
-    /// The boot ID is not known, for example because the process runs a version that sends none.
+    /// The boot ID is not known, for example because the sender is a tool and not a node.
     pub const UNKNOWN: Self = Self(0);
 
     /// Parses the format that [`Display`](fmt::Display) writes.

@@ -152,7 +152,6 @@ impl SharedIdentity {
         if to != NodeId::default() {
             insert(TO_KEY, to.to_string())?;
         }
-        // Older versions ignore the boot IDs.
         let boot_ids = [
             (FROM_BOOT_ID_KEY, self.boot_ids.own()),
             (TO_BOOT_ID_KEY, self.boot_ids.get(to)),
@@ -195,7 +194,7 @@ pub(crate) fn is_misdirected(status: &Status) -> bool {
         || (status.code() == Code::NotFound && status.message().starts_with(WRONG_RECEIVER))
 }
 
-/// Rejects a request that is addressed to another group than `own`. Older releases name no group.
+/// Rejects a request that is addressed to another group than `own`.
 pub fn check_receiver_group(metadata: &MetadataMap, own: GroupId) -> Result<(), Status> {
     let group = metadata.get(TO_GROUP_KEY);
     match group.and_then(|group| group.to_str().ok()?.parse().ok().map(GroupId)) {
@@ -470,7 +469,7 @@ mod tests {
             !passes(21, 12),
             "the request is meant for a duplicate of this node"
         );
-        assert!(passes(0, 0), "an older version sends no boot IDs");
+        assert!(passes(0, 0), "a tool sends no boot IDs");
         assert!(
             passes(21, 0),
             "the sender may not know this node's boot ID yet"

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, future::Future, time::Duration};
 use parking_lot::Mutex;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 use trellis_types::{NodeId, limits::READ_ROUNDS_IN_FLIGHT_MAX};
 
 /// No stream is reused after this time. The receiver checks the sender's identity only when a
@@ -19,18 +19,8 @@ const STREAM_AGE_MAX: Duration = Duration::from_secs(1);
 /// The number of streams per node that are kept for reuse.
 const IDLE_STREAMS_MAX: usize = READ_ROUNDS_IN_FLIGHT_MAX;
 
-/// How long a node that lacks the streaming method gets unary calls before the method is tried
-/// again.
-const UNARY_PERIOD: Duration = Duration::from_secs(10);
-
 /// The reusable streams of one method whose calls are safe to repeat.
-pub struct StreamedCalls<Request, Reply>(Mutex<BTreeMap<NodeId, NodeStreams<Request, Reply>>>);
-
-enum NodeStreams<Request, Reply> {
-    Idle(Vec<CallStream<Request, Reply>>),
-    /// The node runs an earlier release.
-    UnaryUntil(Instant),
-}
+pub struct StreamedCalls<Request, Reply>(Mutex<BTreeMap<NodeId, Vec<CallStream<Request, Reply>>>>);
 
 struct CallStream<Request, Reply> {
     requests: mpsc::Sender<Request>,
@@ -46,22 +36,16 @@ impl<Request, Reply> Default for StreamedCalls<Request, Reply> {
 }
 
 impl<Request: Clone, Reply> StreamedCalls<Request, Reply> {
-    /// Sends `request` to `node` on an idle stream, or else on one that `open` creates. If the node
-    /// does not implement the streaming method, this uses `unary` instead.
-    pub async fn call<Open, Unary>(
+    /// Sends `request` to `node` on an idle stream, or else on one that `open` creates.
+    pub async fn call<Open>(
         &self,
         node: NodeId,
         request: Request,
         open: impl FnOnce(ReceiverStream<Request>) -> Open,
-        unary: impl FnOnce(Request) -> Unary,
     ) -> Result<Reply, Status>
     where
         Open: Future<Output = Result<Response<Streaming<Reply>>, Status>>,
-        Unary: Future<Output = Result<Response<Reply>, Status>>,
     {
-        if self.is_unary(node) {
-            return Ok(unary(request).await?.into_inner());
-        }
         // An idle stream may have broken, for example in a restart of the node. The call is then
         // repeated on a new one.
         if let Some(stream) = self.take(node)
@@ -73,16 +57,8 @@ impl<Request: Clone, Reply> StreamedCalls<Request, Reply> {
         let opened_at = Instant::now();
         let (requests, receiver) = mpsc::channel(1);
         // The channel is empty and open, so this cannot fail.
-        let _ = requests.try_send(request.clone());
-        let replies = match open(ReceiverStream::new(receiver)).await {
-            Ok(replies) => Box::new(replies.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => {
-                let unary_until = NodeStreams::UnaryUntil(opened_at + UNARY_PERIOD);
-                self.0.lock().insert(node, unary_until);
-                return Ok(unary(request).await?.into_inner());
-            }
-            Err(status) => return Err(status),
-        };
+        let _ = requests.try_send(request);
+        let replies = Box::new(open(ReceiverStream::new(receiver)).await?.into_inner());
         let stream = CallStream {
             requests,
             replies,
@@ -91,15 +67,9 @@ impl<Request: Clone, Reply> StreamedCalls<Request, Reply> {
         self.receive(node, stream).await
     }
 
-    fn is_unary(&self, node: NodeId) -> bool {
-        matches!(self.0.lock().get(&node), Some(NodeStreams::UnaryUntil(until)) if *until > Instant::now())
-    }
-
     fn take(&self, node: NodeId) -> Option<CallStream<Request, Reply>> {
         let mut nodes = self.0.lock();
-        let NodeStreams::Idle(streams) = nodes.get_mut(&node)? else {
-            return None;
-        };
+        let streams = nodes.get_mut(&node)?;
         streams.retain(|stream| stream.opened_at.elapsed() < STREAM_AGE_MAX);
         streams.pop()
     }
@@ -114,10 +84,9 @@ impl<Request: Clone, Reply> StreamedCalls<Request, Reply> {
         let reply = stream.replies.message().await?;
         let reply = reply.ok_or_else(|| Status::aborted("the stream ended without a reply"))?;
         let mut nodes = self.0.lock();
-        match nodes.get_mut(&node) {
-            Some(NodeStreams::Idle(streams)) if streams.len() >= IDLE_STREAMS_MAX => {}
-            Some(NodeStreams::Idle(streams)) => streams.push(stream),
-            _ => drop(nodes.insert(node, NodeStreams::Idle(vec![stream]))),
+        let streams = nodes.entry(node).or_default();
+        if streams.len() < IDLE_STREAMS_MAX {
+            streams.push(stream);
         }
         Ok(reply)
     }

@@ -19,12 +19,6 @@ pub fn command_problem(error: impl Into<CommandError>) -> Problem {
             Code::OutcomeUnknown,
             "the request may have taken effect: retry it on any node, with the same Idempotency-Key if it has one",
         ),
-        CommandError::FeatureLevel(refused) if refused.retryable => {
-            Problem::new(Code::NoMajority, refused.reason)
-        }
-        CommandError::FeatureLevel(refused) => {
-            Problem::new(Code::UpgradeUnfinished, refused.reason)
-        }
         CommandError::Draining => Problem::new(
             Code::NotServing,
             "this node refuses new messages (SIGUSR1): send the message to another node",

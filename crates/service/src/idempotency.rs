@@ -2,8 +2,8 @@
 //! computed must not change.
 
 use trellis_api::{IDEMPOTENCY_KEY, Problem};
+use trellis_queue::managed;
 pub use trellis_queue::managed::hash;
-use trellis_queue::{Feature, managed};
 use trellis_types::limits;
 
 use crate::context::Context;
@@ -68,29 +68,21 @@ fn unquote(header: &[u8]) -> Option<Vec<u8>> {
 ///
 /// Existing clients may send an invalid key, or reuse a key for different requests, so nothing is
 /// refused. A request counts as a retry only if its key, resource and body are all the same.
-pub(crate) async fn lenient_request_id(
+pub(crate) fn lenient_request_id(
     cx: &Context<'_>,
     kind: &str,
     resource: &str,
-) -> Result<Option<managed::IdempotencyKey>, Problem> {
+) -> Option<managed::IdempotencyKey> {
     let raw = cx.raw;
     let header = raw.headers.get(IDEMPOTENCY_KEY);
-    let Some(key) = header.filter(|key| !key.is_empty()) else {
-        return Ok(None);
-    };
+    let key = header.filter(|key| !key.is_empty())?;
     let identity = [key.as_bytes(), resource.as_bytes(), &raw.body].join(&0);
-    // The key is scoped to its caller only from feature level 4, because an older node would not
-    // recognize the retry.
-    let caller = if cx.local.cluster_has(Feature::ScopedActionKeys).await? {
-        cx.caller.identity()
-    } else {
-        None
-    };
-    Ok(Some(managed::IdempotencyKey {
+    let caller = cx.caller.identity();
+    Some(managed::IdempotencyKey {
         hash: hash(kind, &identity),
         scoped_hash: caller.map(|caller| hash(kind, &[caller.as_bytes(), &identity].join(&0))),
         fingerprint: 0,
-    }))
+    })
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub use failed_jobs::review::review_failed_jobs;
 pub use idempotency::hash;
 pub use local::{LocalQueues, StateView};
 pub use messages::{
-    bulk::{act_on_selection, purge_queue},
+    bulk::{StepOutcome, act_on_selection, purge_queue},
     confirm::{Confirmation, leases_ended},
     leases::{LeaseGuard, check_consumer, recheck_consumer, settle, settle_receipt_handles},
     pull::{LeasedMessage, PullResult, pull_leases},

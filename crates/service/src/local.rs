@@ -2,10 +2,7 @@
 
 use std::{
     io,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -21,8 +18,8 @@ use trellis_node::{
 };
 use trellis_push::Push;
 use trellis_queue::{
-    Command, Feature, Machine, RoutingTable,
-    managed::{DocumentKind, MessageView, PullCommand, QueueView, ReplaceDocument},
+    Machine, RoutingTable,
+    managed::{DocumentKind, MessageView, QueueView, ReplaceDocument},
 };
 use trellis_types::{GroupId, JobId, Seconds, Timestamp, TubeName, limits};
 
@@ -61,9 +58,6 @@ pub struct LocalQueues {
 struct Shared {
     node: Arc<OnceLock<Node>>,
     push: Arc<OnceLock<Push>>,
-    /// The highest feature level that a command has required and the cluster has reached. The
-    /// cluster's level never decreases, so this can be cached.
-    level: AtomicU32,
     capacity: Capacity,
     responses: Budget,
     remote_lists: Budget,
@@ -126,7 +120,6 @@ impl LocalQueues {
             price_per_million,
             node,
             push,
-            level: AtomicU32::new(1),
             capacity,
             responses: Budget::new(capacity.share_bytes),
             remote_lists: Budget::with_shares(capacity.share_bytes / 2, 1),
@@ -229,7 +222,6 @@ impl LocalQueues {
     /// Submits one command to this group's log, and returns its reply.
     pub async fn execute<C: ManagedCommand>(&self, command: C) -> Result<C::Reply, Problem> {
         let (node, command) = (self.node()?, command.into_command());
-        self.require_level(node, &command).await?;
         let _claim = match &self.limited_token {
             Some(token) => node
                 .data_plane()
@@ -241,13 +233,11 @@ impl LocalQueues {
         C::result(node.data_plane().submit(command).await).map_err(command_problem)
     }
 
-    /// Opens a session on which `pull` can run. Dropping the session returns its reserved messages
+    /// Opens a session on which pulls can run. Dropping the session returns its reserved messages
     /// to their queues.
-    pub async fn open_worker(&self, pull: &PullCommand) -> Result<Worker, Problem> {
-        let node = self.node()?;
-        self.require_level(node, &pull.clone().into_command())
-            .await?;
-        node.data_plane()
+    pub fn open_worker(&self) -> Result<Worker, Problem> {
+        self.node()?
+            .data_plane()
             .worker()
             .map_err(|refused| command_problem(SubmitError::from(refused)))
     }
@@ -270,7 +260,7 @@ impl LocalQueues {
 
     /// Pauses a queue or plain tube; 0 seconds resumes it.
     pub async fn pause(&self, queue: &TubeName, delay: Seconds) -> Result<(), Problem> {
-        let lasting = delay.0 > 0 && self.cluster_has(Feature::LastingPauses).await?;
+        let lasting = delay.0 > 0;
         if self
             .execute(PauseTube {
                 tube: queue.clone(),
@@ -486,68 +476,15 @@ impl LocalQueues {
         }
     }
 
-    /// Whether this node has applied a level that has `feature`. This check does not raise it.
-    pub fn has(&self, feature: Feature) -> bool {
-        self.read_local(|replica| replica.machine.has(feature))
-            .unwrap_or(false)
-    }
-
     /// Whether the queue's history would store the whole text of an error.
     pub(crate) fn keeps_full_errors(&self, queue: &TubeName) -> bool {
-        let keeps = |view: &StateView<'_>| {
-            view.machine.has(Feature::FailedJobs) && view.machine.history(queue).is_some()
-        };
+        let keeps = |view: &StateView<'_>| view.machine.history(queue).is_some();
         self.read_local(keeps).unwrap_or(false)
     }
 
-    /// Whether the cluster has `feature`. Use this instead of [`Self::has`] before a request's
-    /// first linearizable read. A node that is joining accepts requests while its state is still
-    /// empty, and so at the lowest level.
-    pub async fn cluster_has(&self, feature: Feature) -> Result<bool, Problem> {
-        if !self.has(feature) {
-            // Without a majority, callers of `catch_up_shared` time out one after another. Every
-            // pull would then wait for all the pulls before it.
-            self.catch_up().await?;
-        }
-        Ok(self.has(feature))
-    }
-
-    /// Returns an error that names `subject` if the cluster lacks `feature`. It does not raise the
-    /// level, because that would rule out a rollback as a side effect of a request.
-    pub async fn require(&self, feature: Feature, subject: &str) -> Result<(), Problem> {
-        if !self.has(feature) {
-            self.catch_up_shared().await?;
-        }
-        self.require_applied(feature, subject)
-    }
-
-    /// As [`Self::require`], for a caller that has already caught up with the leader.
-    pub(crate) fn require_applied(&self, feature: Feature, subject: &str) -> Result<(), Problem> {
-        if self.has(feature) {
-            return Ok(());
-        }
-        let level = feature.level();
-        let detail = format!(
-            "{subject} requires feature level {level}: upgrade all nodes and {}",
-            self.finish_advice()
-        );
-        Err(Problem::new(Code::UpgradeUnfinished, detail))
-    }
-
-    /// Says how to finish this group's upgrade. The client may have reached another group, where
-    /// the command would not help.
-    pub(crate) fn finish_advice(&self) -> String {
-        match self.routing() {
-            Some((group, _)) => format!(
-                "run `trellis upgrade finish` on a node of shard {group} (see `trellis group list`)"
-            ),
-            None => "run `trellis upgrade finish`".to_owned(),
-        }
-    }
-
     /// Reports that this node may have kept a message of `queue` from its worker, or a worker from
-    /// settling one. From feature level 3, the affected deliveries then do not count as failures
-    /// when they time out (ADR 0015).
+    /// settling one. The affected deliveries then do not count as failures when they time out (ADR
+    /// 0015).
     pub(crate) fn report_incident(&self, queue: &TubeName) {
         if let Ok(node) = self.node() {
             node.data_plane().report_queue_incident(queue);
@@ -637,48 +574,5 @@ impl LocalQueues {
             .try_reserve(&caller.budget_owner(), 1);
         (permit.filter(|_| caller.may_wait()))
             .ok_or_else(|| Overload::Connections.refuse(&caller.address()))
-    }
-
-    /// Ensures that the cluster is at the feature level that `command` requires.
-    ///
-    /// The level is raised for commands that can be the first to need it, such as creating a queue.
-    /// Any other command fails as if its queue did not exist, because there are no managed queues
-    /// below feature level 2. To get a better error for a higher level, the caller must check that
-    /// level first.
-    async fn require_level(&self, node: &Node, command: &Command) -> Result<(), Problem> {
-        let level = command.level();
-        let is_reached = || node.data_plane().with_machine(Machine::feature_level) >= Some(level);
-        if level <= self.shared.level.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        if !is_reached() {
-            match command {
-                Command::SetQueue(_) | Command::Bulk(_) | Command::ReplaceDocument(_) => {
-                    node.cluster()
-                        .require_level(level)
-                        .await
-                        .map_err(command_problem)?;
-                }
-                command => {
-                    self.catch_up().await?;
-                    if !is_reached() {
-                        let name = queue_of(command).map_or("", TubeName::as_str);
-                        return Err(Problem::no_queue(name));
-                    }
-                }
-            }
-        }
-        self.shared.level.fetch_max(level, Ordering::Relaxed);
-        Ok(())
-    }
-}
-
-fn queue_of(command: &Command) -> Option<&TubeName> {
-    match command {
-        Command::DropQueue(command) => Some(&command.tube),
-        Command::Send(command) => Some(&command.tube),
-        Command::Pull(command) => Some(&command.tube),
-        Command::Settle(command) => Some(&command.tube),
-        _ => None,
     }
 }

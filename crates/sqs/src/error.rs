@@ -99,9 +99,7 @@ impl Kind {
             Code::Malformed | Code::TooLarge | Code::Contradiction | Code::DeadLetterLoop => {
                 Self::InvalidParameterValueException
             }
-            // A group of an earlier release has no route for SQS requests.
-            Code::RouteNotFound
-            | Code::Conflict
+            Code::Conflict
             | Code::NoMajority
             | Code::NotServing
             | Code::StorageLow

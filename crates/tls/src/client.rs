@@ -1,7 +1,6 @@
 //! TLS for the proxy and for command-line clients.
 
 use std::{
-    fs,
     io::{self, Read, Write},
     net::TcpStream,
     path::Path,
@@ -101,9 +100,7 @@ pub fn connect_blocking(
     ca: Option<&Path>,
 ) -> io::Result<impl Read + Write + use<>> {
     let config = match ca {
-        Some(path) => fs::read(path)
-            .map_err(|error| format!("cannot read {}: {error}", path.display()))
-            .and_then(|file| config_with_ca(path, &file)),
+        Some(path) => crate::reload::read_file(path).and_then(|file| config_with_ca(path, &file)),
         None => outgoing(),
     };
     let config = Arc::new(config.map_err(io::Error::other)?);

@@ -25,13 +25,13 @@ mod validity;
 
 pub use certificates::crypto_provider;
 pub use certificates::describe::OWN_CERTIFICATE;
-pub use certificates::pem::normalize_pem;
+pub use certificates::read_certificates;
 pub use client::{ClientTls, connect_blocking, handshake_failure};
 pub use client_certificate::ClientCertificate;
 pub use client_stream::ClientStream;
 pub use handshake_pool::HandshakePool;
 pub use metrics::{PortMetrics, PortMonitor};
-pub use outgoing::{outgoing, outgoing_without_roots};
+pub use outgoing::{named_certificates, outgoing, outgoing_without_roots};
 pub use peers::{HandshakeError, PeerTls};
 pub use reload::Reloadable;
 pub use renewals::{CertificateHolder, ClientRenewals, RenewalStatus};

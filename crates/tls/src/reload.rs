@@ -7,8 +7,6 @@
 
 use std::{
     fmt,
-    fs::File,
-    io::Read as _,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
     thread,
@@ -17,7 +15,7 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
-use trellis_types::limits;
+use trellis_limits::text;
 
 /// How often the files are read. They are small, and the removal of a token or a CA should take
 /// effect soon.
@@ -176,17 +174,8 @@ fn read_all(files: &[PathBuf]) -> Result<Vec<Vec<u8>>, String> {
     files.iter().map(|path| read_file(path)).collect()
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, String> {
-    let display_path = path.display();
-    let read_error = |error| format!("{display_path} cannot be read: {error}");
-    let mut bytes = Vec::new();
-    let limit = limits::RELOADED_FILE_BYTES_MAX as u64;
-    let file = File::open(path).map_err(read_error)?;
-    file.take(limit + 1)
-        .read_to_end(&mut bytes)
-        .map_err(read_error)?;
-    if bytes.len() > limits::RELOADED_FILE_BYTES_MAX {
-        return Err(format!("{display_path} is larger than 1 MiB"));
-    }
-    Ok(bytes)
+pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+    text::read_file(path)
+        .map(String::into_bytes)
+        .map_err(|error| format!("{} cannot be read: {error}", path.display()))
 }

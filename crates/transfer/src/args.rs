@@ -12,9 +12,9 @@ use trellis_types::TubeName;
 pub struct ImportArgs {
     /// Move jobs from a running beanstalkd or Trellis node. Each job is deleted from the source
     /// once the target has it. Producers and workers can keep running. Write tls:HOST:PORT for a
-    /// TLS port, and separate several nodes of one cluster with commas. If an interruption could
-    /// cost a managed queue its messages, the import warns first, and asks on a terminal. It reads
-    /// the settings through TRELLIS_API, or the port of --from plus 3.
+    /// TLS port, and separate several nodes of one cluster with commas. If a managed queue could
+    /// lose messages, keys or labels, the import asks for confirmation. It reads the queues through
+    /// TRELLIS_API, or the port of --from plus 3.
     #[arg(long, value_name = "HOST:PORT", group = "source")]
     pub from: Option<String>,
     /// Copy jobs from the binlog directory (-b) of a stopped beanstalkd. The directory is not

@@ -11,7 +11,7 @@ use std::{
 
 use trellis_api::import::IMPORTED_BYTES_MAX;
 use trellis_cli::{
-    confirm::accept_loss,
+    confirm::{ConfirmArgs, accept_loss, warn},
     exit::{Exit, Failure},
     output::notice,
 };
@@ -138,7 +138,7 @@ pub(crate) fn import(
         Err(error) if error.is_refusal => return Err(error.into_failure()),
         result => result.err(),
     };
-    accept_loss(&lost, &args.confirm)?;
+    accept_import_loss(&lost, args)?;
     let progress_file = ProgressFile::open(args.progress.as_deref(), &description, true)?;
     let FileSource {
         jobs: mut all_jobs,
@@ -178,6 +178,15 @@ pub(crate) fn import(
     copier.print_report(result.and_then(|()| damage_result()), args.json)
 }
 
+/// With `--jobs-only`, the user has already chosen to lose all but the jobs.
+fn accept_import_loss(losses: &[String], args: &ImportArgs) -> Result<(), Failure> {
+    let confirm = ConfirmArgs {
+        yes: args.confirm.yes || args.jobs_only,
+        ..args.confirm
+    };
+    accept_loss(losses, &confirm)
+}
+
 /// Runs `trellis import --out`.
 fn import_into_backup(
     args: &ImportArgs,
@@ -190,7 +199,7 @@ fn import_into_backup(
         print_dry_run_summary(args, source, &lost, Verdict::of(&checks))?;
         return checks;
     }
-    accept_loss(&lost, &args.confirm)?;
+    accept_import_loss(&lost, args)?;
     to_backup::write(source, out, &lost, args.json)
 }
 
@@ -226,7 +235,8 @@ fn plan_restore(
         .managed
         .selected(&args.tubes)
         .filter(|name| !restore.queues.contains(*name));
-    let mut losses = restore.warnings.clone();
+    restore.differences.iter().for_each(|text| warn(text));
+    let mut losses = restore.losses.clone();
     losses.extend(
         source
             .managed

@@ -21,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use trellis_api::tokens::Access;
 use trellis_cli::{
-    confirm::accept_loss,
+    confirm::{accept_loss, warn},
     exit::{Exit, Failure},
     output::notice,
 };
@@ -75,10 +75,11 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     for warning in &warnings {
         notice(warning);
     }
-    let queue_warnings = queue_risks::warnings(from, &args.credentials, &tubes)
-        .map_err(ServerError::into_failure)?;
-    accept_loss(&queue_warnings, &args.confirm)?;
-    warnings.extend(queue_warnings);
+    let risks =
+        queue_risks::find(from, &args.credentials, &tubes).map_err(ServerError::into_failure)?;
+    risks.harmless.iter().for_each(|risk| warn(risk));
+    accept_loss(&risks.losses, &args.confirm)?;
+    warnings.extend(risks.harmless.into_iter().chain(risks.losses));
     let description = format!("import from {from} to {}", args.to);
     if args.confirm.dry_run {
         ProgressFile::peek(args.progress.as_deref(), &description)?;

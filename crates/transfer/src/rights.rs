@@ -1,8 +1,8 @@
 //! Finds out which rights a node with `listen_auth` gives to the import.
 //!
 //! No command lists a client's rights. A refused command on a job can get `NOT_FOUND`, as if the
-//! job did not exist, and always does in release 0.5.0. These probes therefore use commands on
-//! tubes, which are refused with the unambiguous `UNKNOWN_COMMAND`.
+//! job did not exist. These probes therefore use commands on tubes, which are refused with the
+//! unambiguous `UNKNOWN_COMMAND`.
 
 use trellis_api::tokens::Access;
 use trellis_types::{JobId, Seconds, TubeName};

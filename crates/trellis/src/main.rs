@@ -54,7 +54,6 @@ fn parse_args() -> Result<Cli, clap::Error> {
             None => Err(error),
         })
         .map_err(|error| args::help::explain_flag(error, &arguments))?;
-    trellis_cli::slips::check_periods(&matches);
     Cli::from_arg_matches(&matches)
 }
 

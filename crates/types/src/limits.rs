@@ -176,8 +176,8 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 /// How long an idempotency key is remembered. This is longer than clients usually retry.
 pub const IDEMPOTENCY_WINDOW_MS: u64 = 600_000;
-/// The size limit of a request to the HTTP API, except an import. It fits a full batch of messages
-/// with all their attributes.
+/// The size limit of a request to the HTTP API, except an import or a failure report. It fits a
+/// full batch of messages with all their attributes.
 pub const API_REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
 /// The maximum number of messages that the pulls of one entry receive together, not counting the
@@ -326,10 +326,6 @@ pub const IMPORT_JOBS_IN_FLIGHT_MAX: usize = 64;
 /// `trellis import` stops taking more jobs once the bodies in flight reach this size. It always
 /// takes at least one job.
 pub const IMPORT_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
-
-/// The maximum size of a settings, certificate or token file that a running node reloads. Real
-/// files are much smaller.
-pub const RELOADED_FILE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The maximum number of networks in an allow list. Each new connection is checked by a linear
 /// search.

@@ -36,18 +36,19 @@ final class Client
         $this->converter = new Converter($settings, $this->nodes, $clock, $log);
     }
 
-    public function report(string $queue, string $id, Report $report): void
+    /** `$attempt` is the job's `reserves` when the worker received it. Without it, the report is for the latest one. */
+    public function report(string $queue, string $id, ?int $attempt, Report $report): void
     {
-        $this->send($queue, Path::job($queue, $id) . '/report', $report->json());
+        $this->send($queue, Path::report($queue, $id, $attempt), $report->json());
     }
 
     /**
      * Waits only briefly, and otherwise leaves the report to `flush`. Use this only if the ID gets no further attempt,
-     * because Trellis assigns a report to the latest one.
+     * because Trellis then ignores the report.
      */
-    public function reportOrDefer(string $queue, string $id, Report $report): void
+    public function reportOrDefer(string $queue, string $id, ?int $attempt, Report $report): void
     {
-        $path = Path::job($queue, $id) . '/report';
+        $path = Path::report($queue, $id, $attempt);
         $json = $report->json();
         if ($this->deferred === [] && !$this->isOutage()) {
             $response = $this->nodes->post($path, $json, self::BRIEF_REPORT_SECONDS);
@@ -97,6 +98,7 @@ final class Client
         if ($response->code() === 'queue_not_found') {
             $this->converter->forget($queue);
         }
+        [$path] = explode('?', $path);
         // The last segment tells reports from other requests, which can succeed while reports fail.
         $subject = basename($path) . " $queue";
         if ($response->isSuccess()) {

@@ -18,14 +18,11 @@ final class CheckTest extends TestCase
 {
     public function testTheServerIsJudgedByItsGreetingAndStats(): void
     {
-        $stats = ['trellis-node' => 'one', 'trellis-feature-level' => '4', 'max-job-size' => '1048576'];
-        $stats['version'] = 'trellis 0.7.0';
+        $stats = ['trellis-node' => 'one', 'max-job-size' => '1048576'];
         $cases = [
             ['UNKNOWN_COMMAND', $stats, '/^(ok .*\n){3}exit 0/'],
-            ['UNKNOWN_COMMAND', ['version' => 'trellis 0.6.0'] + $stats, '/not checked +queue .*\nexit 0/'],
             ['WELCOME', $stats, '/PROBLEM +proxy .*trellis proxy.*exit 1/s'],
             ['UNAVAILABLE', ['draining' => 'true'] + $stats, '/^PROBLEM +connection .*\nPROBLEM +proxy/'],
-            ['UNKNOWN_COMMAND', ['trellis-feature-level' => '3'] + $stats, '/not checked +proxy/'],
             ['UNKNOWN_COMMAND', ['max-job-size' => '65535'] + $stats, '/warning .*65,535.*body_bytes_max.*\nexit 0/'],
             ['UNKNOWN_COMMAND', ['max-job-size' => '65535'], '/^PROBLEM .*not Trellis.*\n(not checked .*\n){2}exit 1/'],
         ];

@@ -85,6 +85,17 @@ final class ClientTest extends TestCase
         self::assertSame(['convert', 'report', 'convert'], array_map('basename', $this->cluster->requests));
     }
 
+    public function testAReportNamesItsAttemptAndARefusalIsLoggedOnce(): void
+    {
+        $this->cluster->refuse('report', 409, 'not_kept');
+        $report = new Report('Error', new RuntimeException());
+        $this->client->report('mail', '7', 1, $report);
+        $this->client->reportOrDefer('mail', '7', 2, $report);
+        $url = 'http://a/v1/queues/mail/messages/7/report';
+        self::assertSame(["$url?attempt=1", "$url?attempt=2"], $this->cluster->requests);
+        self::assertCount(1, $this->log);
+    }
+
     public function testOnlyAJobConfirmsAnOldConversion(): void
     {
         $this->convert('mail');
@@ -100,7 +111,7 @@ final class ClientTest extends TestCase
     {
         $this->cluster->freeze();
         foreach (range(1, 100) as $id) {
-            $this->client->reportOrDefer('mail', "$id", new Report('Error', new RuntimeException()));
+            $this->client->reportOrDefer('mail', "$id", 1, new Report('Error', new RuntimeException()));
             $this->client->supersede('mail', "10$id");
         }
         self::assertEqualsWithDelta(1.0, $this->cluster->now, 0.001);
@@ -189,7 +200,7 @@ final class ClientTest extends TestCase
     private function report(): float
     {
         $start = $this->cluster->now;
-        $this->client->report('mail', '1', new Report('Error', new RuntimeException()));
+        $this->client->report('mail', '1', null, new Report('Error', new RuntimeException()));
         return round($this->cluster->now - $start, 3);
     }
 }

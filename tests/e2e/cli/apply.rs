@@ -56,7 +56,7 @@ fn a_file_is_applied_once_and_the_second_time_changes_nothing() {
         .partition(|line| line.starts_with("  "));
     assert_eq!((code, steps), (Some(0), planned));
     assert!(
-        policies.contains("after 4 failures, it is dropped"),
+        policies.contains("after 4 failures, it is buried"),
         "{policies}"
     );
     assert_eq!(queues(), Vec::<String>::new());

@@ -5,11 +5,12 @@ use std::{collections::BTreeMap, fs, net::TcpStream, time::Duration};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json, value::RawValue};
 use trellis_testkit::{
+    Release,
     receiver::{Reaction, Receiver},
     wait_until,
 };
 
-use super::{Release, Shell, binary};
+use super::{Shell, binary};
 
 /// Test cases: the flag that `queues send` needs, the body, and its base64 encoding.
 const BODIES: [(&str, &[u8], &str); 5] = [
@@ -216,57 +217,12 @@ fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
     assert_exact(batch);
 }
 
-mod release_fbe9db4 {
+mod release_01071ffd {
     use super::*;
 
     #[test]
     fn serves_send_and_worker() {
-        check_send_and_worker(Release::V0_7);
-    }
-}
-
-mod release_ce5ddb2 {
-    use super::*;
-
-    #[test]
-    fn serves_send_and_worker() {
-        check_send_and_worker(Release::V0_6);
-    }
-}
-
-mod release_0a92129 {
-    use super::*;
-
-    #[test]
-    fn serves_send_and_worker() {
-        check_send_and_worker(Release::V0_5);
-    }
-}
-
-mod release_7a32837 {
-    use super::*;
-
-    #[test]
-    fn serves_send_and_worker() {
-        check_send_and_worker(Release::V0_4);
-    }
-}
-
-mod release_fdfd316 {
-    use super::*;
-
-    #[test]
-    fn serves_send_and_worker() {
-        check_send_and_worker(Release::V0_3);
-    }
-}
-
-mod release_1a58b01 {
-    use super::*;
-
-    #[test]
-    fn serves_send_and_worker() {
-        check_send_and_worker(Release::V0_2);
+        check_send_and_worker(Release::V0_8);
     }
 }
 
@@ -275,21 +231,4 @@ fn check_send_and_worker(release: Release) {
     shell.ok("queues create q");
     shell.run("queues send q", "1\n").expect_exit(0, "msg_1");
     assert_eq!(run_worker(&shell, 1), b"1\n|");
-}
-
-mod release_1f0abf3 {
-    use super::*;
-
-    #[test]
-    fn serves_send_and_worker() {
-        let shell = Shell::old_release();
-        shell.ok("queues create q");
-        shell
-            .run("queues send q", "1\n")
-            .expect_exit(0, "removes whitespace");
-        shell
-            .run("queues send q --raw", "text")
-            .expect_exit(1, "does not support --raw");
-        assert_eq!(run_worker(&shell, 1), b"1|");
-    }
 }

@@ -16,39 +16,8 @@ fn a_retention_that_discards_messages_counts_them_and_asks_on_a_terminal() {
     check_retention_prompt(&Shell::new());
 }
 
-mod release_1f0abf3 {
-    use super::*;
-
-    #[test]
-    fn counts_what_a_retention_discards() {
-        check_retention_prompt(&Shell::old_release());
-    }
-
-    #[test]
-    fn is_unchanged_by_refusals_and_dry_runs() {
-        let shell = Shell::old_release();
-        shell.ok("queues set q --dead-letter-queue dead --create-dead-letter-queue");
-        shell.ok("queues send dead 1");
-        shell
-            .ok("queues purge dead msg_1 msg_1 msg_9 --dry-run")
-            .expect_exit(0, "would delete 1 message");
-        shell
-            .run("queues delete dead --yes", "")
-            .expect_exit(1, "in_use");
-        assert_eq!(shell.get("dead")["ready"], 1);
-        let file = "[[queue]]\nname = 'a'\n[[queues.consumers]]\nqueue = 'q'\nmax_retries = 5000";
-        shell.run("apply -f -", file).expect_exit(1, "max_retries");
-        assert_eq!(shell.get("a")["code"], "queue_not_found");
-    }
-
-    #[test]
-    fn reports_all_messages_of_a_large_deleted_queue() {
-        check_large_deletion(&Shell::old_release());
-    }
-}
-
 #[test]
-fn shortening_the_history_or_switching_to_drop_asks_for_confirmation() {
+fn shortening_the_history_asks_for_confirmation() {
     let shell = Shell::new();
     shell.ok("queues create q --history 1d --exhausted bury");
     shell
@@ -62,7 +31,6 @@ fn shortening_the_history_or_switching_to_drop_asks_for_confirmation() {
         ("queues set q --history 30s", "up to 3 records"),
         ("queues set q --history off", "up to 3 records"),
         ("apply -f q.toml", "up to 3 records"),
-        ("queues set q --exhausted drop", "discarded instead of kept"),
     ] {
         on_terminal(&shell, line, "n\n")
             .expect_exit(1, warning)
@@ -86,11 +54,11 @@ fn check_retention_prompt(shell: &Shell) {
         .expect_exit(0, "sent: 50");
     assert_eq!(shell.ok("queues set q --retention 1d").err, "");
     shell
-        .ok("queues set q --retention 59 --dry-run")
+        .ok("queues set q --retention 59s --dry-run")
         .expect_exit(0, "50 messages within a minute");
     wait_until("old messages", || {
         let preview = shell
-            .ok("queues set q --retention 1 --dry-run --json")
+            .ok("queues set q --retention 1s --dry-run --json")
             .json();
         (preview["discards"] == 50).then_some(()).ok_or(preview)
     });
@@ -99,16 +67,16 @@ fn check_retention_prompt(shell: &Shell) {
         "[[queues.consumers]]\nqueue = 'q'\nretention_s = 1",
     )
     .expect("a file");
-    for line in ["queues set q --retention 1", "apply -f q.toml"] {
+    for line in ["queues set q --retention 1s", "apply -f q.toml"] {
         on_terminal(shell, line, "n\n")
             .expect_exit(1, "50 messages")
             .expect_exit(1, "[y/N]");
         assert_eq!(shell.get("q")["settings"]["retention_s"], 86_400);
     }
-    on_terminal(shell, "queues set q --retention 59", "y\n")
+    on_terminal(shell, "queues set q --retention 59s", "y\n")
         .expect_exit(0, "retention_s 86400 -> 59");
     shell
-        .ok("apply -f q.toml")
+        .ok("apply -f q.toml --yes")
         .expect_exit(0, "50 messages")
         .expect_exit(0, "1 changed");
 }
@@ -162,7 +130,7 @@ fn an_interrupted_send_accounts_for_every_line() {
         .run("queues send small --lines", "1\n\n333\n4\n5\n")
         .expect_exit(
             1,
-            "sent 2 of 4 messages; nothing was sent from line 3 on, except line 4: queue_full",
+            "sent 2 of 4 messages; nothing was sent from line 3 on, except line 4: the queue has reached",
         );
 }
 

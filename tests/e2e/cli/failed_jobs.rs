@@ -28,7 +28,7 @@ fn every_view_shows_failed_jobs_or_points_to_them() {
             ("queues causes --state failed", r"2 of App\Pay"),
             (
                 "queues stats",
-                "succeeded 0, failed jobs 2, failed attempts 2, postponed 0",
+                "done 0, failed jobs 2, failed attempts 2, postponed 0",
             ),
             ("queues stats --range 1h", "failed attempts"),
             ("queues names", "failed jobs"),
@@ -111,30 +111,12 @@ fn no_form_of_retry_repeats_work() {
     check_retries(Shell::new());
 }
 
-mod release_fbe9db4 {
+mod release_01071ffd {
     use super::*;
 
     #[test]
     fn repeats_no_work_in_any_form_of_retry() {
-        check_retries(Shell::with_server(&Release::V0_7.binary(), 1));
-    }
-}
-
-mod release_ce5ddb2 {
-    use super::*;
-
-    #[test]
-    fn repeats_no_work_in_any_form_of_retry() {
-        check_retries(Shell::with_server(&Release::V0_6.binary(), 1));
-    }
-}
-
-mod release_0a92129 {
-    use super::*;
-
-    #[test]
-    fn repeats_no_work_in_any_form_of_retry() {
-        check_retries(Shell::with_server(&Release::V0_5.binary(), 1));
+        check_retries(Shell::with_server(&Release::V0_8.binary(), 1));
     }
 }
 
@@ -148,7 +130,9 @@ fn check_retries(shell: Shell) {
         "queues retry mail --state failed --limit 1",
         "retried: 1 job",
     );
-    shell.prints("queues retry mail 1", "1 is already retried");
+    shell
+        .run("queues retry mail 1", "")
+        .expect_exit(1, "1 is already retried");
     shell.prints(&format!("queues retry * {}", uuid(2)), "retried: 1 job");
     shell.prints("queues dismiss mail msg_3", "dismissed: 1 job");
     shell.prints("queues show 3", "failed (dismissed)");
@@ -186,29 +170,20 @@ fn a_job_without_a_framework_id_needs_consent() {
     check_unchecked_retry(&shell, "warning: cannot check 1 failed job");
 }
 
-mod release_7a32837 {
-    use super::*;
-
-    #[test]
-    fn retries_failed_jobs_without_the_check() {
-        let shell = with_failed_jobs(Shell::with_server(&Release::V0_4.binary(), 1), 1);
-        check_unchecked_retry(&shell, "older release");
-    }
-}
-
 #[test]
 fn no_form_of_retry_sends_a_job_that_is_past_its_deadline() {
     let shell = with_failed_jobs(Shell::new(), 0);
     shell.give_up_on("mail", r#"{"displayName":"A","uuid":"a","retryUntil":1}"#);
-    for (line, exit) in [
-        ("queues retry mail 1", 0),
-        ("queues retry mail --state failed --yes", 0),
-        ("queues resend mail --state failed --yes", 0),
-        ("queues resend mail 1", 1),
+    for (line, exit, dry_run_exit) in [
+        ("queues retry mail 1", 1, 0),
+        ("queues retry mail --state failed --yes", 0, 0),
+        ("queues resend mail --state failed --yes", 0, 0),
+        ("queues resend mail 1", 1, 1),
     ] {
-        for line in [line, &format!("{line} --dry-run")] {
-            shell.run(line, "").expect_exit(exit, "queue:retry");
-        }
+        shell.run(line, "").expect_exit(exit, "queue:retry");
+        shell
+            .run(&format!("{line} --dry-run"), "")
+            .expect_exit(dry_run_exit, "queue:retry");
     }
     assert_eq!(shell.get("mail")["ready"], 0);
     shell.give_up_on("mail", &job(2));

@@ -87,11 +87,11 @@ fn a_tube_is_recognized_and_its_conversion_is_predictable() {
     }
     shell.prints(
         "queues set mail --per-key-fair --dry-run",
-        "after 4 failures, it is buried",
+        "no delay and no limit",
     );
     shell.prints(
-        "queues set idle --per-key-fair --dry-run",
-        "after 4 failures, it is dropped",
+        "queues set idle --retry-delay 1 --dry-run",
+        "after 4 failures, it is buried",
     );
     shell.prints("queues create idle --sqs --dry-run", "also retention_s");
     shell.ok("tubes convert mail --history 7d");

@@ -180,7 +180,7 @@ fn a_message_without_history_is_a_gap_and_only_an_unused_id_is_not_found() {
     shell
         .ok("queues search q --text 1")
         .expect_exit(0, "keeps no history");
-    shell.ok("queues set q --history 1h --retention 1");
+    shell.ok("queues set q --history 1h --retention 1s --yes");
     let expired = shell.send("q 2");
     assert_eq!(
         shell.wait_until_finished(&expired)["exits"][0]["outcome"],
@@ -196,7 +196,7 @@ fn a_message_without_history_is_a_gap_and_only_an_unused_id_is_not_found() {
     shell
         .run("queues show msg_999", "")
         .expect_exit(1, "message_not_found");
-    shell.ok("queues set q --history 1");
+    shell.ok("queues set q --history 1s --yes");
     wait_until("the expiry of the history", || {
         let timeline = shell.timeline(&expired);
         (timeline["status"] == "gap").then_some(()).ok_or(timeline)
@@ -209,7 +209,7 @@ fn a_message_without_history_is_a_gap_and_only_an_unused_id_is_not_found() {
 #[test]
 fn a_dead_letter_is_found_once_in_each_stage_of_its_life() {
     let shell = Shell::new();
-    shell.ok("queues create q --history 1h --max-retries 0 --dead-letter-queue dead --create-dead-letter-queue");
+    shell.ok("queues create q --history 1h --max-retries 0 --exhausted drop --dead-letter-queue dead --create-dead-letter-queue");
     let id = shell.send("q 1 --label order=1");
     let outcomes = || {
         let found = shell.ok("queues search q --label order=1 --json").json();
@@ -238,7 +238,7 @@ fn a_dead_letter_is_found_once_in_each_stage_of_its_life() {
 #[test]
 fn a_search_counts_the_messages_whose_body_it_could_not_read() {
     let shell = Shell::new();
-    shell.ok("queues create q --history 1h --history-bytes 64KiB --max-retries 0");
+    shell.ok("queues create q --history 1h --history-bytes 64KiB --max-retries 0 --exhausted drop");
     shell
         .run("queues send q --raw", "x".repeat(40_000))
         .expect_exit(0, "msg_1");
@@ -406,7 +406,7 @@ fn wait_and_run_times_are_measured_per_queue_and_in_total() {
 #[test]
 fn dropped_messages_of_a_period_are_listed_and_resent_once() {
     let shell = Shell::new();
-    shell.ok("queues create mail --history 1h --max-retries 0");
+    shell.ok("queues create mail --history 1h --max-retries 0 --exhausted drop");
     let drop_one = |body: &str| {
         let id = shell.send(&format!("mail {body}"));
         shell.ok(&format!("queues fail mail {}", shell.lease("mail")));
@@ -454,7 +454,9 @@ fn dropped_messages_of_a_period_are_listed_and_resent_once() {
 #[test]
 fn a_full_key_does_not_keep_other_keys_from_being_resent() {
     let shell = Shell::new();
-    shell.ok("queues create mail --history 1h --max-retries 0 --per-key-max-messages 2");
+    shell.ok(
+        "queues create mail --history 1h --max-retries 0 --exhausted drop --per-key-max-messages 2",
+    );
     let ids = ["ann", "ann", "ann", "ann", "bob"].map(|key| {
         let id = shell.send(&format!("mail 1 --key {key}"));
         shell.ok(&format!("queues fail mail {}", shell.lease("mail")));

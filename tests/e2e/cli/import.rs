@@ -4,12 +4,11 @@ use std::fs;
 
 use serde_json::{Value, json};
 use trellis_testkit::{
-    Client,
+    Release,
     receiver::{Reaction, Receiver},
     user::text,
     wait_until,
 };
-use trellis_types::TubeName;
 
 use super::{
     Shell, binary, numbers,
@@ -129,75 +128,65 @@ fn an_import_into_a_purged_queue_keeps_its_settings_and_checks_its_capacity() {
     assert_eq!(contents(&shell, "ledger")[1], before[1]);
 }
 
-mod release_1f0abf3 {
-    use super::*;
+/// `tests/folders/write-managed.sh` describes the backup.
+#[test]
+fn a_backup_of_0_1_0_keeps_ttr_burial_and_a_paused_webhook() {
+    let target = Shell::new();
+    Release::V0_1.unpack(target.directory.path());
+    let to = target.cluster.address(0);
+    target
+        .ok(&format!(
+            "import --backup backup.trellis --tube limited --tube hook --to {to}"
+        ))
+        .expect_exit(0, "hook is paused");
+    let buried = target.get("limited/messages?state=dead")["messages"][0].take();
+    assert_eq!(
+        [&buried["body"], &buried["error"]],
+        [&json!(5), &json!("broken")]
+    );
+    // The put's own time to run is 600 s, and the queue's is 77 s.
+    let pulled = target.ok("queues pull limited --json").json();
+    assert!(
+        pulled["messages"][0]["lease_ends_in_ms"].as_u64() > Some(500_000),
+        "{pulled}"
+    );
 
-    #[test]
-    fn backup_keeps_ttr_burial_and_a_paused_webhook() {
-        let (source, target) = (Shell::old_release(), Shell::new());
-        let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
-        source.ok("queues create q --max-retries 0 --exhausted bury");
-        source.ok("queues send q 1 --key k");
-        source.ok("queues pull q");
-        source.ok("queues fail q 1.1 --error broken");
-        let tube = TubeName::parse(b"q").expect("a name");
-        Client::for_tube(source.cluster.address(0), &tube)
-            .and_then(|mut client| client.put("text", 0))
-            .expect("a put");
-        source.ok("queues create hook");
-        source.ok("queues pause hook --for 1h");
-        let set = source
-            .ok(&format!(
-                "webhooks set hook --json --url {}",
-                receiver.url()
-            ))
-            .json();
-        source.ok("queues send hook 1");
+    assert!(target.get("hook")["pause_left_s"].as_u64() > Some(3_600));
+    let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
+    target.ok(&format!("webhooks set hook --url {}", receiver.url()));
+    target.ok("queues resume hook");
+    let delivery = wait_until("a delivery", || receiver.deliveries().pop().ok_or(()));
+    let secret = fs::read_to_string(target.path("secret")).expect("a file of the archive");
+    let signer = standardwebhooks::Webhook::new(&secret).expect("a secret");
+    let timestamp = delivery
+        .header("webhook-timestamp")
+        .parse()
+        .expect("a time");
+    assert_eq!(
+        signer
+            .sign(delivery.header("webhook-id"), timestamp, b"11")
+            .expect("a signature"),
+        delivery.header("webhook-signature")
+    );
+}
 
-        target
-            .ok(&import_line(&source, &target))
-            .expect_exit(0, "hook is paused");
-        assert_eq!(contents(&target, "q"), contents(&source, "q"));
-        let pulled = target.ok("queues pull q --json").json();
-        assert!(
-            pulled["messages"][0]["lease_ends_in_ms"].as_u64() > Some(3_000_000),
-            "{pulled}"
-        );
-        assert!(target.get("hook")["pause_left_s"].as_u64() > Some(3_600));
-        target.ok("queues resume hook");
-        let delivery = wait_until("a delivery", || receiver.deliveries().pop().ok_or(()));
-        let signer = standardwebhooks::Webhook::new(&text(&set["secret"])).expect("a secret");
-        let timestamp = delivery
-            .header("webhook-timestamp")
-            .parse()
-            .expect("a time");
-        assert_eq!(
-            signer
-                .sign(delivery.header("webhook-id"), timestamp, b"1")
-                .expect("a signature"),
-            delivery.header("webhook-signature")
-        );
+#[test]
+fn targets_that_cannot_hold_a_queue_say_what_is_lost() {
+    let (source, target) = (ledger_fixture(), Shell::new());
+    let import = format!("{} --jobs-only", import_line(&source, &target));
+    for line in [
+        &format!("{import} --dry-run"),
+        &import,
+        "import --backup backup --out copy --yes",
+        "export backup --binlog log",
+    ] {
+        source
+            .ok(&format!("{line} --tube failed"))
+            .expect_exit(0, "queue settings")
+            .expect_exit(0, "dead-letter origins of 2 messages")
+            .expect_exit(0, "labels of 2");
     }
-
-    #[test]
-    fn and_other_targets_that_cannot_hold_a_queue_say_what_is_lost() {
-        let (source, old) = (ledger_fixture(), Shell::old_release());
-        let import = import_line(&source, &old);
-        for line in [
-            &format!("{import} --dry-run"),
-            &import,
-            &format!("{import} --jobs-only"),
-            "import --backup backup --out copy",
-            "export backup --binlog log",
-        ] {
-            source
-                .ok(&format!("{line} --tube failed"))
-                .expect_exit(0, "queue settings")
-                .expect_exit(0, "dead-letter origins of 2 messages")
-                .expect_exit(0, "labels of 2");
-        }
-        assert_eq!(old.get("failed")["ready"], 4);
-    }
+    assert_eq!(target.get("failed")["ready"], 2);
 }
 
 #[test]
@@ -342,7 +331,7 @@ fn an_import_that_cannot_check_its_permissions_does_not_call_the_source_empty() 
     let from = drop_requests(source.cluster.address(0), "pause-tube +");
     target
         .ok(&format!(
-            "import --from {from} --to {}",
+            "import --from {from} --to {} --yes",
             target.cluster.address(0)
         ))
         .expect_exit(0, "cannot check whether")
@@ -475,7 +464,7 @@ fn a_live_import_warns_of_the_queues_that_an_interruption_could_empty() {
     source.ok("tubes put plain a");
     source.ok("tubes put converted a");
     source.ok("tubes convert converted --yes");
-    source.ok("queues create drops --max-retries 0");
+    source.ok("queues create drops --max-retries 0 --exhausted drop");
     source.ok("queues create moves --dead-letter-queue converted");
     source.ok("queues create buries --exhausted bury");
     source.ok("queues create expires --max-retries unlimited --retention 1h");
@@ -486,7 +475,7 @@ fn a_live_import_warns_of_the_queues_that_an_interruption_could_empty() {
     // In the target's shell, `TRELLIS_API` names the target, whose settings must not be used.
     let dry_run = target.ok(&format!("{import} --dry-run --json"));
     let lost = dry_run.json()["lost"].to_string();
-    for warnings in [lost, dry_run.err, source.ok(&import).err] {
+    for warnings in [lost, dry_run.err, source.ok(&format!("{import} --yes")).err] {
         for expected in [
             "drops: if the import is interrupted, messages at the retry limit are dropped",
             "moves: if the import is interrupted, messages at the retry limit move to the dead",

@@ -8,6 +8,8 @@ mod changes;
 mod checkouts;
 mod commands;
 mod conversion;
+mod dead_letters;
+mod defaults;
 mod failed_jobs;
 mod failover;
 mod guesses;
@@ -21,6 +23,7 @@ mod relocation;
 mod running_jobs;
 mod shards;
 mod slips;
+mod text_files;
 mod tls;
 mod toolchain;
 mod worker;
@@ -32,10 +35,9 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use trellis_testkit::{
-    Release,
     process::{Cluster, clean_command, temporary_dir, trellis_binary},
     user::{User, user},
 };
@@ -95,11 +97,6 @@ fn binary() -> PathBuf {
 impl Shell {
     fn new() -> Self {
         Self::with_server(&binary(), 1)
-    }
-
-    /// With a node of release 0.1.0, which lacks many routes that the CLI uses.
-    fn old_release() -> Self {
-        Self::with_server(&Release::V0_1.binary(), 1)
     }
 
     /// Starts `groups` single-node groups that run the binary `server`.
@@ -168,6 +165,28 @@ impl Shell {
 
     fn api(&self) -> User<'_> {
         user(&self.cluster, 0)
+    }
+
+    /// Pulls up to `max` messages of a queue, and fails them.
+    #[track_caller]
+    fn fail_messages(&self, queue: &str, max: u32) {
+        let path = format!("/queues/{}", queue.replace('/', "%2F"));
+        let pulled = (self.api()).expect_ok("POST", &format!("{path}/pull"), json!({ "max": max }));
+        let messages = pulled["messages"].as_array().expect("messages");
+        assert!(!messages.is_empty(), "{queue} has no ready message");
+        let failures: Vec<_> = (messages.iter())
+            .map(|message| json!({"lease_id": message["lease_id"], "error": "no mail server"}))
+            .collect();
+        (self.api()).expect_ok(
+            "POST",
+            &format!("{path}/settle"),
+            json!({ "fail": failures }),
+        );
+    }
+
+    /// Runs `trellis apply` for a project file with this text.
+    fn apply_text(&self, project: &str) -> Outcome {
+        self.run("apply --file -", project)
     }
 
     /// Returns the JSON body of `GET /v1/queues/PATH`, whatever the status.

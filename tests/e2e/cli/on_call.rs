@@ -165,7 +165,7 @@ fn each_reason_for_a_stopped_queue_has_a_status() {
 fn losses_failures_and_stuck_tubes_show_in_lists_and_metrics() {
     let shell = Shell::with_server(&binary(), 2);
     shell.ok("tubes place far --group 1");
-    shell.ok("queues create near --max-retries 0");
+    shell.ok("queues create near --max-retries 0 --exhausted drop");
     shell.ok("queues create far --retry-delay 1h --retry-delay-max 1h");
     for queue in ["near", "far"] {
         shell
@@ -250,7 +250,7 @@ fn a_failing_stopped_or_paused_webhook_has_a_status() {
     shell.ok("outgoing resume");
 
     let receiver = Receiver::start(|_| Reaction::Respond(500, ""));
-    shell.ok("queues create lossy --max-retries 0");
+    shell.ok("queues create lossy --max-retries 0 --exhausted drop");
     shell.ok(&format!("webhooks set lossy --url {}", receiver.url()));
     shell.ok("queues send lossy 1");
     wait_until("the message to be dropped", || {
@@ -387,30 +387,6 @@ fn a_selection_by_error_does_not_grow_when_more_messages_fail() {
     assert_eq!(shell.get("q")["delayed"], 8);
 }
 
-mod release_1f0abf3 {
-    use super::*;
-
-    /// A load balancer may send the action to a node that has not been upgraded, and which would
-    /// ignore the filter.
-    #[test]
-    fn refuses_a_selection_by_error() {
-        let [new, old] = [Shell::new(), Shell::old_release()];
-        for shell in [&new, &old] {
-            shell.ok("queues create q");
-            shell.ok("queues send q 1");
-        }
-        for filter in [json!({"error": "x"}), json!({"cause": "x"})] {
-            let selected =
-                new.api()
-                    .expect_ok("POST", "/queues/q/selections", json!({ "filter": filter }));
-            let action = json!({"action": "delete", "selection": selected["selection"]});
-            let (_, refusal) = old.api().request("POST", "/queues/q/actions", &action);
-            assert_eq!(refusal["code"], "selection_needed");
-        }
-        assert_eq!(old.get("q")["ready"], 1);
-    }
-}
-
 #[test]
 fn alert_metrics_cover_all_queues_and_the_backup_time_survives_a_restart() {
     let mut shell = Shell::new();
@@ -423,7 +399,7 @@ fn alert_metrics_cover_all_queues_and_the_backup_time_survives_a_restart() {
             .expect_exit(0, "sent: 3");
         shell.fail_all(queue, |_| String::new());
     }
-    shell.ok("queues create expiring --retention 1");
+    shell.ok("queues create expiring --retention 1s");
     shell.ok("queues send expiring 1");
     shell.wait_for_metrics(&[
         r#"messages_total{event="dropped"} 3"#,

@@ -22,13 +22,16 @@ fn each_skipped_id_gets_its_reason_and_remedy() {
     let shell = with_running_job();
     shell
         .run("queues move mail msg_1 --to default", "")
-        .expect_exit(0, "msg_1 is in flight");
-    let notices = shell.ok("queues purge mail msg_1 msg_2 msg_9").err;
+        .expect_exit(1, "msg_1: in flight");
+    let notices = shell
+        .run("queues purge mail msg_1 msg_2 msg_9", "")
+        .expect_exit(1, "deleted: 1 message; 2 skipped")
+        .err;
     assert!(
-        notices.contains("`trellis queues purge mail msg_1 --in-flight`"),
+        notices.contains("msg_1: in flight; add --in-flight"),
         "{notices}"
     );
-    assert!(notices.contains("msg_9 does not exist"), "{notices}");
+    assert!(notices.contains("msg_9: not in mail"), "{notices}");
     assert!(!notices.contains("msg_2"), "{notices}");
     for line in [
         "queues purge ma* --yes",

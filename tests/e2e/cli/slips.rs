@@ -1,11 +1,11 @@
-//! Input that is valid but probably a mistake gets a notice, and the command still runs.
+//! Input that is valid but probably a mistake gets a notice. It is refused if it could lose data.
 
 use std::fs;
 
 use super::{Shell, failover::Mock};
 
 #[test]
-fn a_short_period_without_a_unit_is_questioned_and_applied() {
+fn a_short_period_without_a_unit_is_refused() {
     let shell = Shell::new();
     for line in [
         "queues create mail --retention 7",
@@ -13,14 +13,14 @@ fn a_short_period_without_a_unit_is_questioned_and_applied() {
         "queues set mail --failed-history 7",
         "tubes convert thumbnails --history 7",
     ] {
-        assert!(shell.ok(line).err.contains("write 7d"), "{line}");
+        shell.run(line, "").expect_exit(64, "write 7d");
     }
-    assert_eq!(shell.get("mail")["settings"]["retention_s"], 7);
+    assert_eq!(shell.get("mail")["code"], "queue_not_found");
     for period in ["7s", "3600"] {
         let line = format!("queues set mail --retention {period}");
         assert!(!shell.ok(&line).err.contains("no unit"), "{line}");
     }
-    for (setting, is_questioned) in [
+    for (setting, is_refused) in [
         ("retention = 7", true),
         ("history = \"7\"", true),
         ("retention_s = 7", false),
@@ -28,10 +28,11 @@ fn a_short_period_without_a_unit_is_questioned_and_applied() {
     ] {
         let file = format!("[[queues.consumers]]\nqueue = \"reports\"\n{setting}\n");
         fs::write(shell.path("trellis.toml"), file).expect("a file");
-        let notices = shell.ok("apply --file trellis.toml").err;
+        let outcome = shell.run("apply --file trellis.toml", "");
+        let notices = outcome.expect_exit(if is_refused { 64 } else { 0 }, "").err;
         assert_eq!(
             notices.contains("trellis.toml: line 3"),
-            is_questioned,
+            is_refused,
             "{notices}"
         );
     }

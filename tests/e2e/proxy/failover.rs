@@ -150,48 +150,12 @@ fn a_rolling_restart_does_not_wait_for_running_jobs() {
     );
 }
 
-mod release_fbe9db4 {
+mod release_01071ffd {
     use super::*;
 
     #[test]
     fn and_this_one_resume_the_sessions_of_both_proxies() {
-        check_sessions_beside(Release::V0_7);
-    }
-}
-
-mod release_ce5ddb2 {
-    use super::*;
-
-    #[test]
-    fn and_this_one_resume_the_sessions_of_both_proxies() {
-        check_sessions_beside(Release::V0_6);
-    }
-}
-
-mod release_0a92129 {
-    use super::*;
-
-    #[test]
-    fn and_this_one_resume_the_sessions_of_both_proxies() {
-        check_sessions_beside(Release::V0_5);
-    }
-}
-
-mod release_7a32837 {
-    use super::*;
-
-    #[test]
-    fn and_this_one_resume_the_sessions_of_both_proxies() {
-        check_sessions_beside(Release::V0_4);
-    }
-}
-
-mod release_fdfd316 {
-    use super::*;
-
-    #[test]
-    fn and_this_one_resume_the_sessions_of_both_proxies() {
-        check_sessions_beside(Release::V0_3);
+        check_sessions_beside(Release::V0_8);
     }
 }
 

@@ -134,10 +134,9 @@ fn a_plain_client_on_a_unix_socket_reaches_a_node_that_requires_tls() {
     assert!(replies == format!("INSERTED 1\r\nFOUND 1 60000\r\n{body}\r\n"));
 }
 
-/// beanstalkd answers the hello as an older release does.
 #[test]
-fn a_server_that_cannot_resume_is_relayed() {
-    let mut server = Server::start(ServerCommand {
+fn a_server_that_cannot_resume_is_not_used() {
+    let server = Server::start(ServerCommand {
         program: "beanstalkd".into(),
         leading_args: Vec::new(),
         flags: Vec::new(),
@@ -145,16 +144,15 @@ fn a_server_that_cannot_resume_is_relayed() {
         port_args: |_| Vec::new(),
     })
     .expect("beanstalkd");
-    let proxy = start_proxy([server.address()], &[]);
-    let (mut worker, _) = busy_worker(proxy.address, "mail");
-    assert_eq!(proxy.metric("relayed_connections"), 1);
-    assert!(
-        proxy.log().contains("runs an older release"),
-        "{}",
-        proxy.log()
-    );
-    server.kill().expect("a signal");
-    assert!(worker.receive().is_err());
+    let proxy = start_proxy([server.address()], &["--resume-timeout", "1"]);
+    let mut client = Client::connect(proxy.address).expect("a connection");
+    assert!(client.put("job", 0).is_err());
+    wait_until("the reason in the log", || {
+        let log = proxy.log();
+        log.contains("it cannot resume sessions")
+            .then_some(())
+            .ok_or(log)
+    });
 }
 
 #[test]

@@ -10,31 +10,17 @@ use trellis_testkit::{
     wait_until,
 };
 
-mod release_fbe9db4 {
+mod release_01071ffd {
     use super::*;
 
     #[test]
     fn as_leader_is_replaced_by_a_fast_election() {
-        check_old_leader(Release::V0_7);
+        check_old_leader(Release::V0_8);
     }
 
     #[test]
     fn as_follower_replaces_a_new_leader_by_a_fast_election() {
-        check_new_leader(Release::V0_7);
-    }
-}
-
-mod release_ce5ddb2 {
-    use super::*;
-
-    #[test]
-    fn as_leader_is_replaced_by_a_fast_election() {
-        check_old_leader(Release::V0_6);
-    }
-
-    #[test]
-    fn as_follower_replaces_a_new_leader_by_a_fast_election() {
-        check_new_leader(Release::V0_6);
+        check_new_leader(Release::V0_8);
     }
 }
 

@@ -1,4 +1,4 @@
-//! One group on an earlier release and one on the current build.
+//! One group on the previous release and one on the current build.
 //!
 //! Groups forward HTTP requests to each other, so the API is also a protocol between versions.
 
@@ -10,7 +10,6 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use trellis_queue::Feature;
 use trellis_testkit::{
     Release,
     process::{Nodes, trellis_binary},
@@ -23,101 +22,17 @@ use tungstenite::{Message, WebSocket};
 /// and with them its idempotency fingerprint.
 const SEND: &str = r#"{ "priority" : 7,  "body" : {"z": 1.50, "a": "\u0041"} }"#;
 
-mod release_fbe9db4 {
+mod release_01071ffd {
     use super::*;
 
     #[test]
     fn serves_every_route_after_only_group_0_is_upgraded() {
-        check_upgrade_of(Release::V0_7, 0);
+        check_upgrade_of(Release::V0_8, 0);
     }
 
     #[test]
     fn serves_every_route_after_only_group_1_is_upgraded() {
-        check_upgrade_of(Release::V0_7, 1);
-    }
-}
-
-mod release_ce5ddb2 {
-    use super::*;
-
-    #[test]
-    fn serves_every_route_after_only_group_0_is_upgraded() {
-        check_upgrade_of(Release::V0_6, 0);
-    }
-
-    #[test]
-    fn serves_every_route_after_only_group_1_is_upgraded() {
-        check_upgrade_of(Release::V0_6, 1);
-    }
-}
-
-mod release_0a92129 {
-    use super::*;
-
-    #[test]
-    fn serves_every_route_after_only_group_0_is_upgraded() {
-        check_upgrade_of(Release::V0_5, 0);
-    }
-
-    #[test]
-    fn serves_every_route_after_only_group_1_is_upgraded() {
-        check_upgrade_of(Release::V0_5, 1);
-    }
-}
-
-mod release_7a32837 {
-    use super::*;
-
-    #[test]
-    fn serves_every_route_after_only_group_0_is_upgraded() {
-        check_upgrade_of(Release::V0_4, 0);
-    }
-
-    #[test]
-    fn serves_every_route_after_only_group_1_is_upgraded() {
-        check_upgrade_of(Release::V0_4, 1);
-    }
-}
-
-mod release_fdfd316 {
-    use super::*;
-
-    #[test]
-    fn serves_every_route_after_only_group_0_is_upgraded() {
-        check_upgrade_of(Release::V0_3, 0);
-    }
-
-    #[test]
-    fn serves_every_route_after_only_group_1_is_upgraded() {
-        check_upgrade_of(Release::V0_3, 1);
-    }
-}
-
-mod release_1a58b01 {
-    use super::*;
-
-    #[test]
-    fn serves_every_route_after_only_group_0_is_upgraded() {
-        check_upgrade_of(Release::V0_2, 0);
-    }
-
-    #[test]
-    fn serves_every_route_after_only_group_1_is_upgraded() {
-        check_upgrade_of(Release::V0_2, 1);
-    }
-}
-
-mod release_1f0abf3 {
-    use super::*;
-
-    #[test]
-    fn serves_every_route_after_only_group_0_is_upgraded() {
-        check_upgrade_of(Release::V0_1, 0);
-    }
-
-    #[test]
-    fn serves_every_route_after_only_group_1_is_upgraded() {
-        check_upgrade_of(Release::V0_1, 1);
+        check_upgrade_of(Release::V0_8, 1);
     }
 }
 
@@ -142,54 +57,16 @@ fn check_upgrade_of(release: Release, upgraded: usize) {
             check_retry(user_at(api), queue, original);
         }
     }
-    check_both_directions(apis, &routes, "unfinished");
-    let has_conversion = Feature::AutomaticConversion.is_enabled_at(release.level);
-    if !has_conversion {
-        check_conversion_is_refused(user_at(apis[upgraded]), upgraded);
-    }
-    user_at(group.admin_address(0)).expect_ok("POST", "/upgrade/finish", Value::Null);
-    check_both_directions(apis, &routes, "finished");
-    if upgraded == 0 && !has_conversion {
-        check_convert_permission(apis);
-    }
+    check_both_directions(apis, &routes);
 }
 
-/// Neither a conversion nor its permission may raise the level of the `upgraded` group.
-fn check_conversion_is_refused(client: User<'_>, upgraded: usize) {
-    let code = |path: &str, body| client.expect_error("POST", path, body).1;
-    let convert = |group: usize| code(&format!("/queues/g{group}.plain/convert"), Value::Null);
-    assert_eq!(convert(upgraded), "upgrade_unfinished");
-    assert_eq!(convert(1 - upgraded), "route_not_found");
-    if upgraded == 0 {
-        let token = json!({"name": "worker", "rights": ["convert"]});
-        assert_eq!(code("/tokens", token), "upgrade_unfinished");
-    }
-}
-
-/// Group 1 does not know `convert`, and must honor the other permissions of such a token.
-fn check_convert_permission(apis: [SocketAddr; 2]) {
-    let token = json!({"name": "worker", "rights": ["read", "convert"]});
-    let created = user_at(apis[0]).expect_ok("POST", "/tokens", token);
-    let bearer = format!("Bearer {}", text(&created["token"]));
-    let headers = [("Via", "1.1 proxy"), ("Authorization", &bearer)];
-    for (api, method, path) in [
-        (apis[0], "GET", "/queues/g1.retried"),
-        (apis[1], "GET", "/queues/g1.retried"),
-        (apis[0], "POST", "/queues/g0.plain/convert"),
-    ] {
-        let (status, body) =
-            user_at(api).request_with_headers(method, path, &headers, &Value::Null);
-        assert_eq!(status, 200, "{path} at {api}: {body}");
-    }
-}
-
-fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>, stage: &str) {
+fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>) {
     for owner in [0, 1] {
-        println!("upgrade {stage}: requests for group {owner} at the other group");
+        println!("requests for group {owner} at the other group");
         let client = CrossGroupClient {
             address: apis[1 - owner],
             owner: user_at(apis[owner]),
-            name: format!("g{owner}.{stage}"),
+            name: format!("g{owner}.forwarded"),
             untested: RefCell::new(routes.clone()),
         };
         client.check_settings();
@@ -197,29 +74,15 @@ fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>, stage
         client.check_worker();
         client.check_statistics();
         client.check_schedules();
-        // Release 0.1.0 has no history, and none of the routes that came with it.
-        if routes.contains("GET /queues/{queue}/search") {
-            client.check_history();
-        }
-        // These routes came with release 0.4.0.
-        if routes.contains("GET /queues/{queue}/names") {
-            client.check_named_job();
-        }
-        // These routes came with release 0.5.0.
-        if routes.contains("GET /queues/{queue}/failed-jobs/causes") {
-            client.check_failed_jobs();
-        }
-        // This route came with release 0.6.0.
-        if routes.contains("POST /queues/{queue}/convert") {
-            assert_eq!(
-                client.call("POST /queues/{queue}/convert")["converted"],
-                false
-            );
-        }
+        client.check_history();
+        client.check_named_job();
+        client.check_failed_jobs();
+        assert_eq!(
+            client.call("POST /queues/{queue}/convert")["converted"],
+            false
+        );
         client.check_tokens();
         client.check_deletion();
-        // This check runs last, because release 0.1.0 keeps taking messages briefly after a webhook
-        // is removed.
         client.check_consumer();
         assert_eq!(client.untested.take(), BTreeSet::new(), "untested routes");
     }

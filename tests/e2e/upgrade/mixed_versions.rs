@@ -1,17 +1,15 @@
-//! Runs nodes of an earlier release and of the current build in one cluster, under a checked
+//! Runs nodes of the previous release and of the current build in one cluster, under a checked
 //! workload that includes managed queues.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::Path,
-    process::Command,
 };
 
 use trellis_checker::{
     check,
     history::{self, FaultStage, Header, NodeEvent, Requirements, managed::ManagedLoad},
 };
-use trellis_queue::FEATURE_LEVEL;
 use trellis_testkit::{
     Release,
     process::{Nodes, trellis_binary},
@@ -21,16 +19,6 @@ use trellis_testkit::{
 
 /// The fault number of a rolling upgrade in `docs/internals/fault-report.md`.
 const UPGRADE: u32 = 44;
-
-fn output(command: &mut Command) -> String {
-    let output = command.output().expect("the command starts");
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
-}
 
 fn wait_for_scenarios(recording: &Recording, count: u32) {
     let target = recording.managed().started_count() + count;
@@ -42,7 +30,7 @@ fn wait_for_scenarios(recording: &Recording, count: u32) {
 
 /// Asserts that nodes 0 and 1, and nodes 1 and 2, have equal digests. Each pair is polled until
 /// both report the same log index.
-fn assert_equal_digests(nodes: &Nodes) {
+pub(super) fn assert_equal_digests(nodes: &Nodes) {
     for pair in [[0, 1], [1, 2]] {
         wait_until("digests of the same index", || {
             let [one, other] = pair.map(|node| nodes.status(node)["digest"].clone());
@@ -73,66 +61,12 @@ fn levels(nodes: &Nodes) -> [Option<u64>; 3] {
     [0, 1, 2].map(|node| nodes.status(node)["feature_level"].as_u64())
 }
 
-mod release_fbe9db4 {
+mod release_01071ffd {
     use super::*;
 
     #[test]
     fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-        check_upgrade_from(Release::V0_7);
-    }
-}
-
-mod release_ce5ddb2 {
-    use super::*;
-
-    #[test]
-    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-        check_upgrade_from(Release::V0_6);
-    }
-}
-
-mod release_0a92129 {
-    use super::*;
-
-    #[test]
-    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-        check_upgrade_from(Release::V0_5);
-    }
-}
-
-mod release_7a32837 {
-    use super::*;
-
-    #[test]
-    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-        check_upgrade_from(Release::V0_4);
-    }
-}
-
-mod release_fdfd316 {
-    use super::*;
-
-    #[test]
-    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-        check_upgrade_from(Release::V0_3);
-    }
-}
-
-mod release_1a58b01 {
-    use super::*;
-
-    #[test]
-    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-        check_upgrade_from(Release::V0_2);
-    }
-}
-
-mod release_1f0abf3 {
-    use super::*;
-
-    #[test]
-    fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-        check_upgrade_from(Release::V0_1);
+        check_upgrade_from(Release::V0_8);
     }
 }
 
@@ -150,7 +84,6 @@ fn check_upgrade_from(release: Release) {
     let mut apis = ApiConfig {
         addresses: Vec::new(),
         receiver: Ipv4Addr::LOCALHOST,
-        level: release.level,
     };
     let mut addresses = Vec::new();
     for node in 0..3 {
@@ -173,14 +106,13 @@ fn check_upgrade_from(release: Release) {
         faults: 5,
         finals: 3,
     };
-    let mut header = Header {
+    let header = Header {
         managed: Some(ManagedLoad {
             concurrency: 12,
             all_faults_known: false,
         }),
         ..Header::for_processes("mixed-versions", seed, "timers", requirements)
     };
-    header.bounds.releases_at_once = release.level < Release::V0_3.level;
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("history.jsonl");
     let mut recording =
@@ -198,16 +130,6 @@ fn check_upgrade_from(release: Release) {
         );
     }
 
-    super::wait_until_upgrade_is_reported(&nodes);
-    let admin = format!("http://{}", nodes.admin_address(0));
-    output(Command::new(&new).args(["upgrade", "finish", "--addr", &admin]));
-    wait_until("the new level on all nodes", || {
-        let levels = levels(&nodes);
-        (levels == [Some(FEATURE_LEVEL.into()); 3])
-            .then_some(())
-            .ok_or(levels)
-    });
-    recording.managed().raise_level(FEATURE_LEVEL);
     wait_for_scenarios(&recording, 6);
 
     recording.drain_and_finish().expect("final states");

@@ -1,12 +1,13 @@
-//! Rolling upgrades from earlier releases, and a data directory that the first release wrote.
+//! Rolling upgrades from the previous release, and a data directory that the first release wrote.
 
-use std::{net::SocketAddr, path::Path, process::Command, time::Duration};
+use std::{net::SocketAddr, path::Path};
 
-use trellis_queue::FEATURE_LEVEL;
+use serde_json::json;
+use trellis_queue::{FEATURE_LEVEL, SERVING_LEVEL};
 use trellis_testkit::{
     Client, Load, Release,
-    admin::http_request,
     process::{Nodes, trellis_binary},
+    user::user_at,
     wait_until,
 };
 use trellis_types::{JobId, Priority, TubeName};
@@ -16,12 +17,16 @@ fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a valid name")
 }
 
-/// Restarts one node with another binary, while clients of the other nodes run a load. They must
-/// see no error, and each job once.
+/// Restarts one node with another binary, while clients of the other nodes run a load.
 fn replace_binary(nodes: &mut Nodes, node: usize, program: &Path) {
     let others = (0..3).filter(|other| *other != node);
     let others: Vec<_> = others.map(|other| nodes.address(other)).collect();
     let load = Load::start(&others, "load", 2, 2).expect("clients");
+    replace_binary_under(load, nodes, node, program);
+}
+
+/// The clients of `load` must see no error, and each job once.
+fn replace_binary_under(load: Load, nodes: &mut Nodes, node: usize, program: &Path) {
     load.wait_for_puts(50);
     assert!(nodes.stop(node).success(), "{}", nodes.log(node));
     load.wait_for_puts(50);
@@ -86,154 +91,101 @@ impl SampleJobs {
     }
 }
 
-/// Asserts that creating a queue is refused, and that the error names a node whose binary lacks
-/// managed queues.
-fn assert_queues_unavailable(api: SocketAddr) {
-    let timeout = Duration::from_secs(60);
-    let refused = http_request(api, "PUT", "/v1/queues/q", "{}", timeout).expect("a response");
-    assert_eq!(refused.status, 503, "{}", refused.body);
-    assert!(
-        refused.body.contains("upgrade_unfinished"),
-        "{}",
-        refused.body
-    );
-    assert!(refused.body.contains("trellis-1"), "{}", refused.body);
-}
-
-mod release_fbe9db4 {
+mod release_01071ffd {
     use super::*;
 
     #[test]
-    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
-        check_upgrade_from(Release::V0_7);
+    fn is_upgraded_and_rolled_back_under_load() {
+        let old = Release::V0_8.binary();
+        let new = trellis_binary().expect("the binary was built");
+        let mut nodes = Nodes::prepare(3, &old);
+        nodes.start_all();
+        let sample_jobs = SampleJobs::put(nodes.address(0));
+        for program in [&new, &old] {
+            for node in 0..3 {
+                replace_binary(&mut nodes, node, program);
+            }
+            // This release adds no level, so a rollback remains possible even after this.
+            nodes.admin(0, &["upgrade", "finish"]);
+            assert_eq!(levels(&nodes), [Some(FEATURE_LEVEL.into()); 3]);
+            sample_jobs.assert_unchanged(nodes.address(1));
+        }
     }
-}
 
-mod release_ce5ddb2 {
-    use super::*;
-
+    /// The first new node can serve only after the level has risen, which it must request from a
+    /// leader of the old release.
     #[test]
-    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
-        check_upgrade_from(Release::V0_6);
-    }
-}
+    fn at_level_6_is_upgraded_without_an_outage() {
+        let old = Release::V0_8.binary();
+        let new = trellis_binary().expect("the binary was built");
+        let mut nodes = Nodes::prepare(3, &old);
+        Release::V0_5.unpack(nodes.data_dir(0).parent().expect("a directory"));
+        nodes.list_initial_members = false;
+        let join = ("TRELLIS_JOIN".to_owned(), nodes.launch(0).peers.to_string());
+        for node in [1, 2] {
+            nodes.launch(node).variables.push(join.clone());
+        }
+        nodes.start_all();
+        let sample_jobs = SampleJobs::put(nodes.address(0));
+        assert_eq!(levels(&nodes), [Some(6); 3]);
 
-mod release_0a92129 {
-    use super::*;
-
-    #[test]
-    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
-        check_upgrade_from(Release::V0_5);
-    }
-}
-
-mod release_7a32837 {
-    use super::*;
-
-    #[test]
-    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
-        check_upgrade_from(Release::V0_4);
-    }
-}
-
-mod release_fdfd316 {
-    use super::*;
-
-    #[test]
-    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
-        check_upgrade_from(Release::V0_3);
-    }
-}
-
-mod release_1a58b01 {
-    use super::*;
-
-    #[test]
-    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
-        check_upgrade_from(Release::V0_2);
-    }
-}
-
-mod release_500ebc8 {
-    use super::*;
-
-    #[test]
-    fn is_upgraded_rolled_back_and_upgraded_again_under_load() {
-        check_upgrade_from(Release::FIRST);
-    }
-}
-
-/// Upgrades the nodes one at a time, rolls them back, upgrades them again, and finishes the
-/// upgrade.
-fn check_upgrade_from(release: Release) {
-    let old = release.binary();
-    let new = trellis_binary().expect("the binary was built");
-    let mut nodes = Nodes::prepare(3, &old);
-    nodes.start_all();
-    let sample_jobs = SampleJobs::put(nodes.address(0));
-
-    let clients = nodes.address(0);
-    let api = SocketAddr::from((clients.ip(), clients.port() + 3));
-    let setting = ("TRELLIS_API_LISTEN".to_owned(), api.to_string());
-    for program in [&new, &old, &new] {
-        // Only the current binary gets this setting, because the first release does not have it.
-        let settings = [setting.clone()].into_iter().filter(|_| program == &new);
-        nodes.launch(0).variables = settings.collect();
+        let first = (nodes.leader() + 1) % 3;
+        replace_binary(&mut nodes, first, &new);
+        wait_until("the new level on all nodes", || {
+            let current = levels(&nodes);
+            (current == [Some(SERVING_LEVEL.into()); 3])
+                .then_some(())
+                .ok_or(current)
+        });
+        replace_binary(&mut nodes, first, &old);
         for node in 0..3 {
-            replace_binary(&mut nodes, node, program);
-            if program == &new && node == 0 && release.level == 1 {
-                assert_queues_unavailable(api);
+            replace_binary(&mut nodes, node, &new);
+        }
+        sample_jobs.assert_unchanged(nodes.address(first));
+    }
+
+    #[test]
+    fn with_two_shards_is_upgraded_and_rolled_back_under_load() {
+        let old = Release::V0_8.binary();
+        let new = trellis_binary().expect("the binary was built");
+        let mut shards = [0, 1].map(|shard| {
+            let mut nodes = Nodes::prepare(3, &old);
+            for node in 0..3 {
+                nodes.launch(node).name = format!("trellis-{}", 3 * shard + node);
+            }
+            nodes.start_all();
+            nodes
+        });
+        let admin = user_at(shards[0].admin_address(0));
+        admin.expect_ok(
+            "POST",
+            "/groups",
+            json!({"address": shards[1].launch(0).peers}),
+        );
+        admin.expect_ok(
+            "POST",
+            "/routing",
+            json!({"pattern": "g1.*", "groups": [1]}),
+        );
+        admin.expect_ok(
+            "POST",
+            "/routing",
+            json!({"pattern": "g0.*", "groups": [0]}),
+        );
+        let sample_jobs = SampleJobs::put(shards[1].address(0));
+
+        for program in [&new, &old] {
+            for shard in [0, 1] {
+                for node in 0..3 {
+                    // One node of each shard, so that the load uses the link between them.
+                    let addresses = shards.each_ref().map(|nodes| nodes.address((node + 1) % 3));
+                    let load = Load::start(&addresses, &format!("g{shard}.load"), 2, 2);
+                    replace_binary_under(load.expect("clients"), &mut shards[shard], node, program);
+                }
+                sample_jobs.assert_unchanged(shards[shard].address(0));
             }
         }
-        assert_eq!(
-            levels(&nodes),
-            [Some(release.level.into()); 3],
-            "the level must not rise before the upgrade is finished"
-        );
-        sample_jobs.assert_unchanged(nodes.address(1));
     }
-
-    super::wait_until_upgrade_is_reported(&nodes);
-    let admin = format!("http://{}", nodes.admin_address(0));
-    let finish = Command::new(&new)
-        .args(["upgrade", "finish", "--addr", &admin])
-        .output();
-    let finish = finish.expect("the program");
-    assert!(
-        finish.status.success(),
-        "{}",
-        String::from_utf8_lossy(&finish.stderr)
-    );
-    wait_until("the new level on all nodes", || {
-        let current = levels(&nodes);
-        if current == [Some(FEATURE_LEVEL.into()); 3] {
-            Ok(())
-        } else {
-            Err(current)
-        }
-    });
-    sample_jobs.assert_unchanged(nodes.address(2));
-    nodes.put_and_reserve(0, 1, "at the new level");
-
-    if release.level == FEATURE_LEVEL {
-        // The level has not risen, so a rollback remains possible.
-        for node in 0..3 {
-            replace_binary(&mut nodes, node, &old);
-        }
-        sample_jobs.assert_unchanged(nodes.address(2));
-        return;
-    }
-
-    // At the new feature level, the old binary refuses to start and leaves the data directory
-    // usable.
-    assert!(nodes.stop(2).success());
-    nodes.launch(2).binary = old;
-    nodes.start_node(2);
-    assert_eq!(nodes.wait_for_exit(2).code(), Some(76), "{}", nodes.log(2));
-    nodes.launch(2).binary = new;
-    nodes.start_node(2);
-    nodes.wait_until_ready();
-    sample_jobs.assert_unchanged(nodes.address(2));
 }
 
 /// `tests/folders/write.sh` created the directory. It has jobs in every state, some in a snapshot

@@ -42,7 +42,7 @@ fn format_reply(reply: &SessionReply) -> String {
     };
     match reply {
         SessionReply::Inserted(job) => format!("inserted {job}"),
-        SessionReply::Reserved { job, body } => format!("reserved {job} {}", read(body)),
+        SessionReply::Reserved { job, body, .. } => format!("reserved {job} {}", read(body)),
         SessionReply::Found { job, body } => format!("found {job} {}", read(body)),
         SessionReply::Using(tube) => format!("using {tube}"),
         SessionReply::Watching(count) => format!("watching {count}"),

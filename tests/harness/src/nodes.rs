@@ -49,6 +49,8 @@ pub struct Cluster {
     pub lease: Duration,
     /// The limit per tube of nodes that are started from now on, or 0 for none.
     pub default_messages_max: u64,
+    /// The version that the nodes that are started from now on report to their peers.
+    pub version: &'static str,
 }
 
 /// A simulated machine. Its address and data directory outlive the node that runs on it.
@@ -117,6 +119,7 @@ impl Cluster {
             allows_kills: true,
             lease: node_settings(timers).node_lease,
             default_messages_max: 0,
+            version: env!("CARGO_PKG_VERSION"),
         };
         let initial_members: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         for name in names {
@@ -273,7 +276,7 @@ impl Cluster {
                 slow_node_delay: timers.slow_node_delay(),
                 scrub_period: Duration::ZERO,
             },
-            version: "0.0.0-test".to_owned(),
+            version: self.version.to_owned(),
         };
         let runtime = Builder::new_multi_thread()
             .worker_threads(2)

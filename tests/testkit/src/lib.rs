@@ -26,7 +26,7 @@ pub use client::{Client, stats};
 pub use load::{Ledger, Load};
 pub use measure::{assert_latency_below, print_summary, rounds};
 pub use metrics::assert_released_metrics;
-pub use releases::Release;
+pub use releases::{Release, unpack_archive};
 pub use repository::repository_path;
 pub use roles::Roles;
 pub use wait::{poll_until, wait_until, wait_until_within};

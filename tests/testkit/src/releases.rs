@@ -36,6 +36,10 @@ impl Release {
     pub const V0_6: Self = Self::listed("0.6.0");
     /// Release 0.7.0.
     pub const V0_7: Self = Self::listed("0.7.0");
+    /// Release 0.8.0.
+    pub const V0_8: Self = Self::listed("0.8.0");
+    /// The only release beside which this one works.
+    pub const PREVIOUS: Self = Self::V0_8;
 
     /// Looks up a version in `tests/releases.txt`. A constant for a version that is not listed
     /// does not compile.
@@ -76,15 +80,19 @@ impl Release {
     /// Extracts the release's archived data files (`tests/folders`) into `directory`. Panics if
     /// there is no such archive.
     pub fn unpack(self, directory: &Path) {
-        let archive = repository_path(&format!("tests/folders/{}.tar.gz", self.commit));
-        let unpacked = Command::new("tar")
-            .args(["-x", "-z", "-f"])
-            .arg(archive)
-            .arg("-C")
-            .arg(directory)
-            .status();
-        assert!(unpacked.expect("tar").success());
+        unpack_archive(self.commit, directory);
     }
+}
+
+/// Extracts `tests/folders/{name}.tar.gz` into `directory`. Panics if there is no such archive.
+pub fn unpack_archive(name: &str, directory: &Path) {
+    let unpacked = Command::new("tar")
+        .args(["-x", "-z", "-f"])
+        .arg(repository_path(&format!("tests/folders/{name}.tar.gz")))
+        .arg("-C")
+        .arg(directory)
+        .status();
+    assert!(unpacked.expect("tar").success());
 }
 
 /// Returns the text before `separator`, and the rest without surrounding whitespace. Constants
@@ -108,7 +116,8 @@ mod tests {
             .lines()
             .filter(|line| !line.starts_with('#'))
             .collect();
-        assert!(!rows.is_empty());
+        let last = rows.last().expect("a release");
+        assert!(last.contains(Release::PREVIOUS.commit), "{last}");
         for row in rows {
             let columns: Vec<_> = row.split_whitespace().collect();
             let [version, commit, format, level] = columns[..] else {

@@ -104,7 +104,7 @@ fn read(replies: Vec<Option<PendingBodyReply>>) -> io::Result<Vec<WriteChunk>> {
     let mut chunks = Vec::new();
     let mut encoded = BytesMut::new();
     for pending in replies {
-        let reply = match pending {
+        let reply = match &pending {
             Some(pending) => pending.read().inspect_err(|error| {
                 tracing::error!(job = %pending.job(), %error, "cannot read a job body");
             })?,
@@ -112,7 +112,8 @@ fn read(replies: Vec<Option<PendingBodyReply>>) -> io::Result<Vec<WriteChunk>> {
         };
         if let Some(body) = encode::append_reply(&reply, &mut encoded) {
             chunks.push(WriteChunk::Encoded(encoded.split()));
-            chunks.push(WriteChunk::Body(body));
+            let reservation = pending.as_ref().and_then(PendingBodyReply::reservation);
+            chunks.push(WriteChunk::Body(body, reservation.cloned()));
             encoded.extend_from_slice(b"\r\n");
         }
     }
@@ -123,7 +124,7 @@ fn read(replies: Vec<Option<PendingBodyReply>>) -> io::Result<Vec<WriteChunk>> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use trellis_node::PinnedBody;
+    use trellis_node::{PinnedBody, Reservation};
     use trellis_types::{JobId, TubeName};
 
     use super::*;
@@ -143,7 +144,11 @@ mod tests {
         let reply = if is_peek {
             SessionReply::Found { job, body }
         } else {
-            SessionReply::Reserved { job, body }
+            SessionReply::Reserved {
+                job,
+                body,
+                reservation: Reservation::default(),
+            }
         };
         let EncodedReply::NeedsBody(pending) = encode::to_wire(reply) else {
             panic!("the reply has a body");

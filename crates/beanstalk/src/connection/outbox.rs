@@ -24,7 +24,7 @@ use tokio::{
     sync::Notify,
     time::{Instant, sleep},
 };
-use trellis_node::{BodyPool, CloseReason, ReplySink, SessionReply};
+use trellis_node::{BodyPool, CloseReason, ReplySink, Reservation, SessionReply};
 use trellis_tls::ClientCertificate;
 use trellis_types::limits;
 use trellis_wire::beanstalk::proxy::Notice;
@@ -367,20 +367,32 @@ impl Outbox {
                         () = sleep(STALL_CHECK_INTERVAL.min(self.context.settings.stall_timeout)) => {}
                     }
                 }
+                WriteStep::CloseStale => return self.close_stale(),
                 WriteStep::Fetch(pending) => {
+                    let reserved = pending.iter().filter_map(|reply| reply.reservation());
+                    let reservations: Vec<_> = reserved.cloned().collect();
                     // Boxing the future saves its memory in connections that never fetch.
                     let fetching = Box::pin(fetch(&self.context, self.fetch_owner(), pending));
                     let Ok((chunks, permit)) = fetching.await else {
                         return WriteEnd::Broken;
                     };
                     let mut state = self.state.lock();
-                    if state.has_stale_reservation() {
-                        return WriteEnd::Broken;
+                    if state.has_stale_reservation()
+                        || reservations.iter().any(Reservation::has_ended)
+                    {
+                        return self.close_stale();
                     }
                     state.buffer.complete_fetch(chunks, permit);
                 }
             }
         }
+    }
+
+    /// No reply can take back a reservation, and a `TIMED_OUT` in its place would be false.
+    fn close_stale(&self) -> WriteEnd {
+        let reason = "a job's reservation ended before its worker had received it";
+        self.context.eviction_log.record(&reason);
+        WriteEnd::Broken
     }
 
     /// Returns whether other clients need the memory of this connection's replies.

@@ -62,9 +62,7 @@ impl Proxied {
         match (message, proxied.as_deref_mut()) {
             (ProxyMessage::Hello { secret, address }, _) => {
                 let opened_at = Instant::now();
-                let Some(notice) = greeting(node, body_bytes_max) else {
-                    return unknown_command();
-                };
+                let notice = greeting(node, body_bytes_max);
                 outbox.send_notice(&notice);
                 if matches!(notice, Notice::Welcome(_)) {
                     let key = session_key(secret);
@@ -197,10 +195,9 @@ fn unknown_command() -> ProxyAction {
     })
 }
 
-/// Returns the reply to a hello, or `None` if the node must treat it as an older release does.
-fn greeting(node: &impl NodeHandle, body_bytes_max: u32) -> Option<Notice> {
+/// Returns the reply to a hello.
+fn greeting(node: &impl NodeHandle, body_bytes_max: u32) -> Notice {
     match node.proxy_status() {
-        (ProxyStatus::Unsupported, _) => None,
         (
             ProxyStatus::Available {
                 group,
@@ -208,15 +205,14 @@ fn greeting(node: &impl NodeHandle, body_bytes_max: u32) -> Option<Notice> {
                 is_slow,
             },
             Some(cluster),
-        ) => Some(Notice::Welcome(Welcome {
+        ) => Notice::Welcome(Welcome {
             cluster,
             group,
             body_bytes_max,
             heartbeat,
             is_slow,
-            has_shortcuts: true,
-        })),
-        _ => Some(Notice::Unavailable),
+        }),
+        _ => Notice::Unavailable,
     }
 }
 

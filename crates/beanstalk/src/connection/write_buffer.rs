@@ -3,6 +3,7 @@
 //! Replies are encoded into a scratch buffer and, if nothing is waiting, written directly from
 //! there. The remainder is queued as [`WriteChunk`]s. A reply whose body is on disk stays unencoded
 //! until it reaches the front of the queue, so a client that does not read uses little memory.
+//! So does a `RESERVED` behind unwritten replies, because its reservation may end while it waits.
 
 use std::{
     collections::VecDeque,
@@ -14,7 +15,7 @@ use std::{
 use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::time::Instant;
 use trellis_limits::{Budget, Permit};
-use trellis_node::SessionReply;
+use trellis_node::{Reservation, SessionReply};
 use trellis_types::limits;
 use trellis_wire::beanstalk::{Reply, proxy::Notice};
 
@@ -74,8 +75,8 @@ pub(crate) struct WriteBuffer {
 pub(crate) enum WriteChunk {
     Encoded(BytesMut),
     /// A large body, which is not copied. Its reply line and trailing CRLF are in the adjacent
-    /// chunks.
-    Body(Bytes),
+    /// chunks. A reserved job's body has its reservation.
+    Body(Bytes, Option<Reservation>),
     /// A reply that is not encoded yet, and the bytes of memory that are counted for its body.
     Pending(PendingBodyReply, usize),
 }
@@ -88,13 +89,24 @@ pub(crate) enum WriteStep {
     WaitWritable,
     /// Read the bodies of these replies from disk, then call [`WriteBuffer::complete_fetch`].
     Fetch(Vec<PendingBodyReply>),
+    /// Close the connection, because the next reply has a job whose reservation has ended.
+    CloseStale,
 }
 
 impl WriteChunk {
+    /// Returns whether this is all or part of a job whose reservation has ended.
+    fn is_stale(&self) -> bool {
+        match self {
+            Self::Encoded(_) => false,
+            Self::Body(_, reservation) => reservation.as_ref().is_some_and(Reservation::has_ended),
+            Self::Pending(pending, _) => pending.is_stale(),
+        }
+    }
+
     fn bytes(&self) -> usize {
         match self {
             Self::Encoded(encoded) => encoded.len(),
-            Self::Body(body) => body.len(),
+            Self::Body(body, _) => body.len(),
             Self::Pending(pending, _) => pending.bytes(),
         }
     }
@@ -109,7 +121,7 @@ impl WriteChunk {
     fn as_slice(&self) -> Option<&[u8]> {
         match self {
             Self::Encoded(encoded) => Some(encoded),
-            Self::Body(body) => Some(body),
+            Self::Body(body, _) => Some(body),
             Self::Pending(..) => None,
         }
     }
@@ -208,7 +220,7 @@ impl WriteBuffer {
             self.reserved_at.get_or_insert_with(Instant::now);
         }
         match encode::to_wire(session_reply) {
-            EncodedReply::Complete(reply) => self.append(&reply, scratch),
+            EncodedReply::Complete(reply) => self.append(&reply, None, scratch),
             EncodedReply::Notice(notice, replies) => {
                 notice.encode(scratch);
                 for reply in replies {
@@ -219,11 +231,12 @@ impl WriteBuffer {
             // pinned, so that memory does not fill with copies for a client that is not reading.
             EncodedReply::NeedsBody(pending) => {
                 self.update_allowance();
-                if scratch.len() + self.bytes < BUFFERED_BYTES_MAX
+                if (pending.is_peek() || (self.is_empty() && !pending.is_stale()))
+                    && scratch.len() + self.bytes < BUFFERED_BYTES_MAX
                     && scratch.len() + pending.bytes() <= self.allowance.available()
                     && let Some(reply) = self.reply_at_hand(&pending)
                 {
-                    self.append(&reply, scratch);
+                    self.append(&reply, pending.reservation(), scratch);
                 } else {
                     self.push_scratch(scratch);
                     let memory_bytes = pending.memory_bytes();
@@ -239,10 +252,10 @@ impl WriteBuffer {
         if may_keep { pending.in_memory() } else { None }
     }
 
-    fn append(&mut self, reply: &Reply, scratch: &mut BytesMut) {
+    fn append(&mut self, reply: &Reply, reservation: Option<&Reservation>, scratch: &mut BytesMut) {
         if let Some(body) = encode::append_reply(reply, scratch) {
             self.push_scratch(scratch);
-            self.push(WriteChunk::Body(body));
+            self.push(WriteChunk::Body(body, reservation.cloned()));
             scratch.extend_from_slice(b"\r\n");
         }
     }
@@ -303,7 +316,7 @@ impl WriteBuffer {
         self.flush()
     }
 
-    /// Writes queued chunks until the socket is full or a body must be fetched.
+    /// Writes queued chunks until the socket is full, a body must be fetched or a job is stale.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         let Some(socket) = self.socket.clone() else {
             return Ok(());
@@ -334,6 +347,9 @@ impl WriteBuffer {
     /// Returns whether the first chunk can be written. A pending reply is encoded first if its body
     /// is in memory.
     fn prepare_front(&mut self) -> bool {
+        if self.chunks.front().is_some_and(WriteChunk::is_stale) {
+            return false;
+        }
         let Some(WriteChunk::Pending(pending, memory_bytes)) = self.chunks.front() else {
             return !self.chunks.is_empty();
         };
@@ -342,13 +358,14 @@ impl WriteBuffer {
         else {
             return false;
         };
+        let reservation = pending.reservation().cloned();
         self.chunks.pop_front();
         self.bytes -= bytes;
         self.memory_bytes -= memory_bytes;
         let mut encoded = BytesMut::new();
         if let Some(body) = encode::append_reply(&reply, &mut encoded) {
             self.push_front(WriteChunk::Encoded(BytesMut::from(&b"\r\n"[..])));
-            self.push_front(WriteChunk::Body(body));
+            self.push_front(WriteChunk::Body(body, reservation));
         }
         self.push_front(WriteChunk::Encoded(encoded));
         true
@@ -374,7 +391,7 @@ impl WriteBuffer {
             if length > written {
                 match front {
                     WriteChunk::Encoded(encoded) => encoded.advance(written),
-                    WriteChunk::Body(body) => {
+                    WriteChunk::Body(body, _) => {
                         body.advance(written);
                         self.written_body_bytes += written;
                     }
@@ -394,6 +411,7 @@ impl WriteBuffer {
     /// Returns what to do after [`Self::flush`] has written what it could.
     pub(crate) fn next_step(&mut self, fetch_budget: &Budget) -> WriteStep {
         match self.chunks.front() {
+            Some(chunk) if chunk.is_stale() => WriteStep::CloseStale,
             // A small fetch needs no permit, so it does not have to join the queue.
             Some(WriteChunk::Pending(..)) if fetch_budget.has_waiters() => {
                 WriteStep::Fetch(self.begin_fetch(limits::UNBUDGETED_BYTES))

@@ -360,7 +360,7 @@ impl NodeHandle for Fixture {
     }
 
     fn proxy_status(&self) -> (ProxyStatus, Option<String>) {
-        (ProxyStatus::Unsupported, None)
+        (ProxyStatus::Unavailable, None)
     }
 
     fn heartbeat(&self) -> Option<Heartbeat> {

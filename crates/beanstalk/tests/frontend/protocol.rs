@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use trellis_node::{CloseReason, SessionReply};
+use trellis_node::{CloseReason, Reservation, SessionReply};
 use trellis_types::JobId;
 
 use crate::fixture::{self, Fixture, until_true};
@@ -236,6 +236,7 @@ async fn a_slow_fetch_delivers_no_job_that_the_session_has_lost() {
     let on_disk = || fixture::pinned_body(Bytes::from_static(b"x"), true);
     let reserved = || SessionReply::Reserved {
         job,
+        reservation: Reservation::default(),
         body: on_disk(),
     };
     let found = || SessionReply::Found {
@@ -244,6 +245,7 @@ async fn a_slow_fetch_delivers_no_job_that_the_session_has_lost() {
     };
     let reserved_in_memory = SessionReply::Reserved {
         job,
+        reservation: Reservation::default(),
         body: fixture::pinned_body(Bytes::from_static(b"x"), false),
     };
     let delivered = "RESERVED 1 1\r\nx\r\n";
@@ -282,5 +284,69 @@ async fn a_slow_fetch_delivers_no_job_that_the_session_has_lost() {
         tokio::time::resume();
         read.expect("the connection closes");
         assert_eq!(received, expected, "{reason:?} after {fetch_seconds} s");
+    }
+}
+
+fn reserved_job(bytes: usize, on_disk: bool, reservation: &Reservation) -> SessionReply {
+    SessionReply::Reserved {
+        job: JobId(1),
+        body: fixture::pinned_body(Bytes::from(vec![b'x'; bytes]), on_disk),
+        reservation: reservation.clone(),
+    }
+}
+
+#[tokio::test]
+async fn a_job_is_not_sent_once_its_reservation_has_ended() {
+    // More than the buffers of both sockets hold.
+    const LARGE: usize = 20_000_000;
+    let large_peek = || SessionReply::Found {
+        job: JobId(2),
+        body: fixture::pinned_body(Bytes::from(vec![b'.'; LARGE]), false),
+    };
+    for (is_behind_peek, bytes, on_disk, received_max) in [
+        (false, 1, true, 0),
+        (true, 1, false, 0),
+        (true, 1, true, 0),
+        (false, LARGE, false, LARGE - 1),
+    ] {
+        let fixture = Fixture::new();
+        let address = fixture.start().await;
+        let mut ann = fixture.connect_client(address).await;
+        let session = fixture.session(1).await;
+
+        let reservation = Reservation::default();
+        let mut replies = vec![reserved_job(bytes, on_disk, &reservation)];
+        if is_behind_peek {
+            replies.insert(0, large_peek());
+        }
+        session.end_with(replies, CloseReason::Quit);
+        reservation.end();
+        let mut received = Vec::new();
+        let read = ann.0.read_to_end(&mut received).await;
+        read.expect("the connection closes");
+        let count = |wanted| received.iter().filter(|byte| **byte == wanted).count();
+        assert!(count(b'x') <= received_max, "{bytes} bytes, {on_disk}");
+        assert_eq!(count(b'.'), if is_behind_peek { LARGE } else { 0 });
+    }
+}
+
+#[tokio::test]
+async fn a_job_is_not_sent_if_its_time_to_run_passes_during_the_fetch() {
+    for (ttr_seconds, expected) in [(3, ""), (60, "RESERVED 1 1\r\nx\r\n")] {
+        let fixture = Fixture::new();
+        let address = fixture.start().await;
+        let mut ann = fixture.connect_client(address).await;
+        let session = fixture.session(1).await;
+
+        tokio::time::pause();
+        let deadline = trellis_node::time::now() + Duration::from_secs(ttr_seconds);
+        let reply = reserved_job(1, true, &Reservation::until(deadline));
+        session.end_with(vec![reply], CloseReason::Quit);
+        tokio::time::advance(Duration::from_secs(5)).await;
+        let mut received = String::new();
+        let read = ann.0.read_to_string(&mut received).await;
+        tokio::time::resume();
+        read.expect("the connection closes");
+        assert_eq!(received, expected);
     }
 }

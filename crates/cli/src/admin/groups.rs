@@ -80,14 +80,7 @@ pub fn run(command: GroupCommand) -> Result<(), Failure> {
             force,
             admin,
         } => {
-            let mut body = json!({ "address": address });
-            // Older releases refuse these fields.
-            if force {
-                body["force"] = true.into();
-            }
-            if empty {
-                body["empty"] = true.into();
-            }
+            let body = json!({ "address": address, "force": force, "empty": empty });
             let path = format!("/v1/groups/{group}");
             print_result(admin.connect()?.put(&path, &body)?)
         }
@@ -102,14 +95,7 @@ pub fn place(
     force: bool,
     admin: &AdminArgs,
 ) -> Result<(), Failure> {
-    let mut body = json!({ "pattern": pattern, "groups": groups });
-    // Older releases refuse these fields.
-    if force {
-        body["force"] = true.into();
-    }
-    if wait_s > 0 {
-        body["wait_s"] = wait_s.into();
-    }
+    let body = json!({ "pattern": pattern, "groups": groups, "force": force, "wait_s": wait_s });
     print_result(admin.connect()?.post("/v1/routing", &body)?)
 }
 

@@ -1,6 +1,5 @@
 //! Commands that use the admin port.
 
-mod earlier_release;
 pub mod groups;
 pub mod scale;
 pub mod status;

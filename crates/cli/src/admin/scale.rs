@@ -15,10 +15,7 @@ use trellis_api::{
     assessment::Assessment,
 };
 
-use super::{
-    earlier_release,
-    status::{PROBING_STATUS_PATH, StatusSummary, counts, has_quorum},
-};
+use super::status::{assess, counts, has_quorum};
 use crate::{
     args::AdminArgs,
     client::{AdminResponse, Client},
@@ -128,14 +125,6 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
         previous = step;
         thread::sleep(POLL_INTERVAL);
     }
-}
-
-fn assess(cluster: &Client) -> Result<Assessment, Failure> {
-    let status: StatusSummary = cluster.get(PROBING_STATUS_PATH)?.parse()?;
-    if let Some(assessment) = status.assessment {
-        return Ok(assessment);
-    }
-    Ok(earlier_release::assess(&status, &[], None))
 }
 
 /// Reads the members, and waits up to [`QUORUM_TIMEOUT`] until a majority of the voters is

@@ -11,8 +11,8 @@ use trellis_api::{
 };
 
 use crate::{
-    client::AdminResponse,
-    exit::Failure,
+    client::{AdminResponse, Client},
+    exit::{Exit, Failure},
     output::{
         json::{format_nested, write_field},
         print,
@@ -20,8 +20,8 @@ use crate::{
     },
 };
 
-/// Requests a status whose assessment uses new evidence. Earlier releases ignore the query.
-pub(super) const PROBING_STATUS_PATH: &str = "/v1/status?probe=true";
+/// Requests a status whose assessment uses new evidence.
+const PROBING_STATUS_PATH: &str = "/v1/status?probe=true";
 
 /// The status fields by section, in the order that is most useful for troubleshooting.
 /// docs/operations/troubleshooting.md explains most of them.
@@ -82,25 +82,21 @@ const STATUS_SECTIONS: [&[&str]; 4] = [
     ],
 ];
 
-/// The fields of `/v1/status` that commands interpret. Older releases, and a node that was
-/// quarantined at startup, omit some of them.
+/// The fields of `/v1/status` that commands interpret. A node that was quarantined at startup omits
+/// some of them.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct StatusSummary {
     /// The current step of a graceful drain.
     pub drain: Option<String>,
-    pub(super) node: String,
     pub(super) name: String,
     pub(super) leads: bool,
     pub(super) committed: u64,
-    pub(super) draining: bool,
-    pub(super) left_out: bool,
-    pub(super) short_of_disk: Vec<String>,
     pub(super) assessment: Option<Assessment>,
     pub(super) leader: Option<String>,
     pub(super) members: Vec<MemberStatus>,
     pub(super) unreachable_groups: Vec<UnreachableGroup>,
-    /// Whether the node is ready, or `None` if its release does not report readiness.
+    /// Whether the node is ready, or `None` if it does not report that.
     ready: Option<bool>,
     pub(super) not_ready: Vec<String>,
     pub(super) forked: Option<String>,
@@ -112,6 +108,18 @@ impl StatusSummary {
     pub(super) fn voters(&self) -> impl Iterator<Item = &MemberStatus> {
         self.members.iter().filter(|member| member.voter)
     }
+}
+
+/// Has the client's node assess the cluster from new evidence.
+pub(super) fn assess(client: &Client) -> Result<Assessment, Failure> {
+    let status: StatusSummary = client.get(PROBING_STATUS_PATH)?.parse()?;
+    status.assessment.ok_or_else(|| {
+        let reason = format!(
+            "{} makes no assessment: it is quarantined, or runs a release that is too old",
+            status.name
+        );
+        Failure::new(Exit::Failed, reason)
+    })
 }
 
 /// Whether a majority of the voters runs, as far as a list of members shows. A drained voter is
@@ -248,7 +256,7 @@ pub fn format_health(body: &Value) -> String {
 }
 
 /// Returns the mark of a health check. In JSON, `ok` says only that the check leaves the node
-/// ready, so the text decides. That also works with nodes of earlier releases.
+/// ready, so the text decides.
 fn check_label(ok: bool, found: &str) -> &'static str {
     const PROBLEMS: [&str; 3] = [
         phrases::CHECK_REFUSED,
@@ -267,7 +275,7 @@ fn check_label(ok: bool, found: &str) -> &'static str {
 }
 
 /// Formats the line that says whether the node is ready, or why not, and how many voters can fail.
-/// It is empty if the node's release does not report readiness.
+/// It is empty if the node does not report readiness.
 pub(super) fn format_readiness(status: &StatusSummary) -> String {
     let readiness = match status.ready {
         Some(true) => {

@@ -15,9 +15,8 @@ use trellis_api::{
 };
 
 use super::{
-    earlier_release,
     scale::ordinal,
-    status::{PROBING_STATUS_PATH, StatusSummary, counts, has_quorum, print_result},
+    status::{StatusSummary, assess, counts, has_quorum, print_result},
 };
 use crate::{
     args::AdminArgs,
@@ -34,10 +33,6 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long to wait for a new assessment. The node itself gives up after 8 s.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a voter of an earlier release has to report an entry that another member has applied.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Arguments of `trellis upgrade check`.
 #[derive(Debug, Args)]
@@ -97,7 +92,7 @@ fn check_once(args: &CheckArgs, addresses: &[String], clients: &[Client]) -> Res
         Err(failure) => return Err(failure),
     };
     let client = connect(&args.admin, &addresses[survey.best_client], PROBE_TIMEOUT)?;
-    let mut assessment = assess(&client, &survey).unwrap_or_else(|failure| Assessment {
+    let mut assessment = assess(&client).unwrap_or_else(|failure| Assessment {
         note: Some(failure.message),
         ..Assessment::default()
     });
@@ -125,27 +120,7 @@ fn check_once(args: &CheckArgs, addresses: &[String], clients: &[Client]) -> Res
     Ok(())
 }
 
-/// Has the client's node assess the cluster from new evidence. If its release cannot do that, waits
-/// for the voters' next reports instead, which show whether they keep up.
-fn assess(client: &Client, survey: &Survey) -> Result<Assessment, Failure> {
-    let target = earlier_release::highest_applied(&survey.best);
-    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    loop {
-        let status: StatusSummary = client.get(PROBING_STATUS_PATH)?.parse()?;
-        if let Some(assessment) = status.assessment {
-            return Ok(assessment);
-        }
-        let is_any_behind = status
-            .voters()
-            .any(|voter| voter.present && voter.applied < target);
-        if !is_any_behind || Instant::now() >= deadline {
-            return Ok(earlier_release::assess(&status, &survey.all, target));
-        }
-        thread::sleep(CATCH_UP_POLL_INTERVAL);
-    }
-}
-
-/// Adds a split brain that only a node's status reports, as that of an earlier release does.
+/// Adds a split brain that only a node's status reports, as when its cluster has no leader.
 fn add_split_brain(assessment: &mut Assessment, statuses: &[StatusSummary]) {
     let kind = WarningKind::SplitBrain;
     if assessment.warnings.iter().any(|warning| warning.is(kind)) {
@@ -452,7 +427,22 @@ mod tests {
     }
 
     fn assessment_of(status: &StatusSummary) -> Assessment {
-        earlier_release::assess(status, &[], None)
+        let verdicts = status
+            .voters()
+            .map(|voter| trellis_api::assessment::VoterVerdict {
+                node: voter.node.clone(),
+                name: voter.name.clone(),
+                counts: voter.present,
+                ..Default::default()
+            });
+        let voters: Vec<_> = verdicts.collect();
+        let present = voters.iter().filter(|voter| voter.counts).count();
+        let spare = present.saturating_sub(voters.len() / 2 + 1);
+        Assessment {
+            failure_tolerance: u32::try_from(spare).ok(),
+            voters,
+            ..Assessment::default()
+        }
     }
 
     #[test]

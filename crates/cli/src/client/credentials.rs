@@ -1,17 +1,15 @@
 //! The token and the trusted CAs of a client.
 
 use std::{
-    env, fmt, fs,
+    env,
     path::{Path, PathBuf},
 };
 
 use clap::Args;
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+use trellis_limits::text;
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-use crate::{
-    decode::decode,
-    exit::{Exit, Failure},
-};
+use crate::exit::{Exit, Failure};
 
 /// Authentication options. The token itself is not an argument, because other local users could
 /// read it.
@@ -31,25 +29,15 @@ const SYSTEM_CAS: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// Trusts the CAs in `ca`, or by default those of the system.
 pub(super) fn tls_config(ca: Option<&Path>) -> Result<TlsConfig, Failure> {
     let path = ca.unwrap_or(Path::new(SYSTEM_CAS));
-    let invalid = |reason: &dyn fmt::Display| {
+    let certificates = trellis_tls::read_certificates(path).map_err(|reason| {
         let reason = format!(
-            "cannot use --ca {} ({reason}); expected a file with the CA of the node's certificate",
-            path.display()
+            "cannot use --ca: {reason}; expected a file with the CA of the node's certificate"
         );
         Failure::new(Exit::Usage, reason)
-    };
-    let text = trellis_tls::normalize_pem(&fs::read(path).map_err(|error| invalid(&error))?);
-    let certificates = parse_pem(&text).filter_map(|item| match item {
-        Ok(PemItem::Certificate(certificate)) => Some(Ok(certificate)),
-        Ok(_) => None,
-        Err(error) => Some(Err(error)),
-    });
-    let certificates = certificates
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| invalid(&error))?;
-    if certificates.is_empty() {
-        return Err(invalid(&"the file contains no certificate"));
-    }
+    })?;
+    let certificates: Vec<_> = (certificates.iter())
+        .map(|der| Certificate::from_der(der).to_owned())
+        .collect();
     Ok(TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&certificates))
         .unversioned_rustls_crypto_provider(trellis_tls::crypto_provider())
@@ -61,14 +49,12 @@ pub(super) fn read_token(credentials: &Credentials) -> Result<Option<String>, Fa
     let (token, source) = match &credentials.token_file {
         Some(path) => {
             let source = path.display().to_string();
-            let invalid = |reason: &dyn fmt::Display| {
+            let token = text::read_file(path).map_err(|error| {
                 Failure::new(
                     Exit::Usage,
-                    format!("cannot read --token-file {source} ({reason})"),
+                    format!("cannot read --token-file {source} ({error})"),
                 )
-            };
-            let bytes = fs::read(path).map_err(|error| invalid(&error))?;
-            let token = decode(&bytes).map_err(|reason| invalid(&reason))?;
+            })?;
             (token, source)
         }
         None => match env::var("TRELLIS_TOKEN") {

@@ -3,7 +3,6 @@
 use serde_json::Value;
 use trellis_api::{Code, Problem, fields::is_job_reference};
 use trellis_types::shell_word;
-use ureq::http::StatusCode;
 
 use super::transport::Reply;
 use crate::exit::{Exit, Failure};
@@ -101,7 +100,7 @@ impl From<Problem> for ClientError {
                 &problem,
                 "for a job, put its queue or '*' first, or use `trellis queues show`",
             ),
-            // With its defaults, `queues create` would drop a job that is released four times.
+            // With its defaults, `queues create` would bury a job that is released four times.
             Some(name) => {
                 let name = shell_word(if name.is_empty() { "NAME" } else { name });
                 let advice =
@@ -132,11 +131,8 @@ impl From<Reply> for ClientError {
             None => " and does not appear to be the Trellis HTTP API (--api)".to_owned(),
         };
         let message = format!("{url} responded with {status}{cause}");
-        // A request forwarded to another group gets an empty 404 if that group's release lacks the
-        // route.
-        let lacks_route = status == StatusCode::NOT_FOUND && text.is_empty();
         Self {
-            problem: lacks_route.then(|| Problem::new(Code::RouteNotFound, &message)),
+            problem: None,
             is_proxy_error,
             failure: Failure::new(Exit::Failed, message),
         }
@@ -161,6 +157,8 @@ impl From<ClientError> for Failure {
 
 #[cfg(test)]
 mod tests {
+    use ureq::http::StatusCode;
+
     use super::*;
 
     #[test]

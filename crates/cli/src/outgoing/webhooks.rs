@@ -8,6 +8,7 @@ use trellis_api::{
     consumer::{Consumer, ConsumerKind, NewConsumer, Rotation},
     routes::{DeleteConsumer, PutConsumer, RotateSecret, ShowQueue},
 };
+use trellis_types::shell_word;
 
 use super::args::WebhooksCommand;
 use crate::{
@@ -166,7 +167,8 @@ pub(super) fn format_secret(secret: Option<&str>, queue: &str) -> String {
         Some(secret) => format!("signed with {secret} (save this secret; it is not shown again)\n"),
         None => format!(
             "the signing secret is unchanged; if it is lost, create a new one with `trellis webhooks rotate-secret \
-             {queue}`\n"
+             {}`\n",
+            shell_word(queue)
         ),
     }
 }

@@ -91,8 +91,7 @@ pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
             ..
         } = queue;
         let ready = queue.ready.saturating_sub(queue.ready_dead_letters);
-        // Earlier releases do not report `dead`.
-        let dead = queue.dead.max(queue.buried) + queue.ready_dead_letters;
+        let dead = queue.dead + queue.ready_dead_letters;
         let oldest = queue.oldest_age_s.filter(|_| ready > 0);
         let oldest = oldest.map_or_else(|| "-".to_owned(), format_duration);
         let workers = format_worker_count(queue.workers, queue.workers_found);

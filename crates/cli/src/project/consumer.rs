@@ -13,7 +13,6 @@ use crate::{
     exit::Failure,
     output::value_text,
     preflight::parse_body,
-    slips::{PERIODS, check_period},
     units::{self, UNLIMITED},
 };
 
@@ -37,7 +36,7 @@ pub(super) fn normalize(section: &str, queue: &str, entry: &mut Entry) -> Result
         .chain(CONSUMER_KEYS)
         .chain(setting_names())
         .collect();
-    check_periods(entry);
+    check_periods(entry)?;
     translate_wrangler_keys(entry)?;
     for name in &known_keys {
         if let Some(alias) = name.strip_suffix("_s") {
@@ -105,15 +104,16 @@ fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Warns about each setting that discards data after a short period without a unit. A key such as
+/// Refuses a short period without a unit in the settings that discard data. A key such as
 /// `retention_s` names the unit itself.
-fn check_periods(Entry { fields, location }: &Entry) {
-    for (key, value) in fields {
-        if PERIODS.contains(&key.as_str()) {
-            let subject = format!("{}: {key}", location.position(key));
-            check_period(&subject, &value_text(value));
+fn check_periods(Entry { fields, location }: &Entry) -> Result<(), Failure> {
+    for key in ["retention", "history", "failed_history"] {
+        if let Some(value) = fields.get(key) {
+            units::require_unit(&value_text(value))
+                .map_err(|reason| location.invalid(key, format!("{key}: {reason}")))?;
         }
     }
+    Ok(())
 }
 
 /// Validates and normalizes a key of the consumer. Errors do not repeat header values, which may be

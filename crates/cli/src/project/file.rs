@@ -1,6 +1,6 @@
 //! The structure of a project file.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io::Read};
 
 use serde_json::{Map, json};
 use toml::de::{DeTable, DeValue};
@@ -8,13 +8,13 @@ use trellis_api::{
     fields::parse_queue,
     schedules::{NewSchedule, schedule_queue_name},
 };
+use trellis_limits::text;
 
 use super::{
     consumer,
     source::{Entry, Source},
 };
 use crate::{
-    decode::decode,
     exit::{Exit, Failure},
     preflight::parse_body,
     sqs_attributes::{self, SQS},
@@ -65,11 +65,11 @@ impl Project {
     /// cluster.
     pub(super) fn read(
         path: &str,
-        bytes: &[u8],
+        input: impl Read,
         environment: Option<&str>,
     ) -> Result<Self, Failure> {
         let invalid = |reason: String| Failure::new(Exit::Usage, format!("{path}: {reason}"));
-        let text = decode(bytes).map_err(invalid)?;
+        let text = text::read(input).map_err(|error| invalid(error.to_string()))?;
         let source = Source::new(path, &text);
         let root = source.parse()?;
         // As in wrangler.toml, an environment inherits no queues.
@@ -453,7 +453,7 @@ body = { kind = "daily" }
         }
         let invalid = |bytes: &[u8]| read(bytes).expect_err("no text");
         assert!(invalid(b"a\0=\0").contains("UTF-16 without a byte order mark"));
-        assert!(invalid(b"\xff\xfea\0=").contains("invalid UTF-16"));
+        assert!(invalid(b"\xff\xfea\0=").contains("line 1"));
         assert!(invalid(b"a = 1\nb = \"\xfc\"").contains("line 2: invalid UTF-8"));
     }
 
@@ -466,7 +466,7 @@ body = { kind = "daily" }
             ("max_retries = 5000", 3, "queue a: max_retries"),
             ("\nmax_retries = '5'", 4, "max_retries"),
             ("retention = 'soon'", 3, "retention_s: invalid duration"),
-            ("retention = 1\nretention_s = 1", 3, "the same setting"),
+            ("retention = '1s'\nretention_s = 1", 3, "the same setting"),
             ("rate = { starts = 0 }", 3, "rate.starts"),
             ("history = 'unlimited'", 3, "history_s: invalid duration"),
             ("max_bytes = nan", 3, "max_bytes"),

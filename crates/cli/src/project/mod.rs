@@ -32,9 +32,6 @@ use crate::{
 use file::Project;
 use step::{Change, Step};
 
-/// The size limit of a project file, which is far larger than any real one.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
-
 /// Arguments of `trellis apply`.
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
@@ -55,13 +52,13 @@ pub struct ApplyArgs {
 /// The whole file is validated before the first change. An interrupted run reports the changes that
 /// it applied.
 pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
-    let bytes = read(&args.file)?;
+    let input = open(&args.file)?;
     let path = if args.file == Path::new("-") {
         "standard input".to_owned()
     } else {
         args.file.display().to_string()
     };
-    let project = Project::read(&path, &bytes, args.environment.as_deref())?;
+    let project = Project::read(&path, input, args.environment.as_deref())?;
     for warning in &project.warnings {
         notice(&format!("warning: {warning}"));
     }
@@ -156,27 +153,18 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
 
 /// Validates all of a project file that can be checked without a cluster.
 pub fn check(path: &Path) -> Result<(), Failure> {
-    Project::read(&path.display().to_string(), &read(path)?, None).map(drop)
+    Project::read(&path.display().to_string(), open(path)?, None).map(drop)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let invalid = |reason: &dyn std::fmt::Display| {
+fn open(path: &Path) -> Result<Box<dyn Read>, Failure> {
+    if path == Path::new("-") {
+        return Ok(Box::new(io::stdin()));
+    }
+    let file = File::open(path).map_err(|error| {
         Failure::new(
             Exit::Usage,
-            format!("cannot use --file {} ({reason})", path.display()),
+            format!("cannot use --file {} ({error})", path.display()),
         )
-    };
-    let input: Box<dyn Read> = if path == Path::new("-") {
-        Box::new(io::stdin())
-    } else {
-        Box::new(File::open(path).map_err(|error| invalid(&error))?)
-    };
-    let mut bytes = Vec::new();
-    let read = input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
-    read.map_err(|error| invalid(&error))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        Err(invalid(&"a project file must not exceed 1 MiB"))
-    } else {
-        Ok(bytes)
-    }
+    })?;
+    Ok(Box::new(file))
 }

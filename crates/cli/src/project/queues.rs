@@ -6,7 +6,7 @@ use trellis_api::{
     consumer::ConsumerKind,
     queues::{ProposedChange, Queue},
     routes::{PatchQueue, PutConsumer},
-    settings::{ChangedSettings, Exhausted},
+    settings::{ChangedSettings, Settings},
 };
 
 use super::{
@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     client::{Client, ClientError, queue_name},
+    defaults,
     exit::Failure,
     output::notice,
     preflight::{Impact, all_settings, dead_letter_order, parse_change, preview},
@@ -50,11 +51,15 @@ pub(super) fn plan(
         let (mut step, impact) = plan_queue(client, project, &name, dry_run)
             .map_err(|error| locate(project, &name, error))?;
         warnings.extend(impact.iter().flat_map(|impact| impact.warnings(&name)));
-        // Show a new queue's effective retry policy. It may include defaults, and `step` otherwise
-        // lists only the settings in the project file.
-        if dry_run
-            && step.change == Change::Created
-            && let Some(settings) = impact.and_then(|impact| impact.settings)
+        // `step` lists only the settings in the file. Also show the resulting retry policy of a new
+        // queue, which may include defaults, and of one that cannot use its new dead-letter queue.
+        let is_unused = |settings: &Settings| {
+            step.settings.contains_key("dead_letter_queue")
+                && settings.dead_letter_queue.is_some()
+                && settings.max_retries.is_none()
+        };
+        if let Some(settings) = impact.and_then(|impact| impact.settings)
+            && (is_unused(&settings) || (dry_run && step.change == Change::Created))
         {
             step.retry_policy = Some(retry_summary(&settings));
         }
@@ -72,21 +77,24 @@ fn plan_queue(
     name: &str,
     dry_run: bool,
 ) -> Result<(Step, Option<Impact>), ClientError> {
-    let mut desired = project
+    let desired = project
         .queues
         .get(name)
         .map(|entry| entry.fields.clone())
         .unwrap_or_default();
-    let mut current = client.queue(name)?.map(to_file_form).unwrap_or_default();
-    // A file that declares only the period of history limits failed jobs to that period too.
-    if desired.contains_key(HISTORY) && !current[FAILED_HISTORY].is_null() {
-        desired.entry(FAILED_HISTORY).or_insert(Value::Null);
-    }
+    let existing = client.queue(name)?;
+    let is_tube = existing.as_ref().is_some_and(|tube| !tube.managed);
+    let mut current = existing.map(to_file_form).unwrap_or_default();
     let mut step = Step::diff(name, desired.clone(), &current);
+    step.is_tube = is_tube;
     if step.change == Change::None {
         return Ok((step, None));
     }
-    let impact = preview(client, name, &proposed_change(project, &step)?, dry_run)?;
+    let mut change = proposed_change(project, &step)?;
+    if step.change == Change::Created {
+        change.settings = initial_settings(project, &step, &change);
+    }
+    let impact = preview(client, name, &change, dry_run)?;
     // Only the cluster can compare header values, which it never returns.
     if impact.same_headers
         && let Some(headers) = desired
@@ -157,13 +165,15 @@ fn proposed_change(project: &Project, step: &Step) -> Result<ProposedChange, Cli
     // Converting a queue for SQS changes settings that the request omits, so then all the file's
     // settings are sent.
     let sends_all = step.settings.contains_key("sqs");
-    // The two periods are sent together, because the first resets the second.
+    // The two periods are sent together, because shortening the first resets the second.
     let is_period = |key: &str| key == HISTORY || key == FAILED_HISTORY;
     let sends_periods = step.settings.keys().any(|key| is_period(key));
     settings.retain(|key, _| {
         step.settings.contains_key(key)
             || (sends_all && key != CONSUMER)
             || (sends_periods && is_period(key))
+            // If the file chooses `drop`, a change that starts dropping needs no confirmation.
+            || key == "exhausted"
     });
     let mut consumer = settings.remove(CONSUMER);
     // The consumer repeats the file's concurrency limit, which adding or removing a webhook could
@@ -174,20 +184,26 @@ fn proposed_change(project: &Project, step: &Step) -> Result<ProposedChange, Cli
     parse_change(&settings, consumer.as_ref())
 }
 
+/// Returns the settings with which the step creates its queue.
+fn initial_settings(project: &Project, step: &Step, change: &ProposedChange) -> ChangedSettings {
+    if !project.queues.contains_key(&step.name) {
+        defaults::for_dead_letter_queue(project.has_sqs_source(&step.name), step.is_tube)
+    } else if change.consumer.is_some() {
+        // A consumer replaces a tube's way of delivering, and a webhook needs a backoff.
+        change.settings.clone()
+    } else {
+        defaults::for_tube(&change.settings, step.is_tube)
+    }
+}
+
 /// Applies the settings, then the consumer. A new queue is created with all its settings at once,
-/// so that an interrupted run leaves no queue whose defaults drop messages.
+/// so that an interrupted run leaves no queue with other settings than the file's.
 pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Result<(), Failure> {
-    let ProposedChange { settings, consumer } = proposed_change(project, step)?;
+    let change = proposed_change(project, step)?;
     let name = queue_name(&step.name)?;
     let mut is_set = false;
     if step.change == Change::Created {
-        let mut settings = settings.clone();
-        if !project.queues.contains_key(&step.name) {
-            // The file names this queue only as a dead-letter queue. It buries messages that fail
-            // again instead of dropping them.
-            settings.exhausted = Some(Exhausted::Bury);
-            settings.sqs = project.has_sqs_source(&step.name).then(Default::default);
-        }
+        let settings = initial_settings(project, step, &change);
         match client.create_queue(&step.name, settings) {
             Ok(_) => is_set = true,
             // Another client has created it since the check.
@@ -195,6 +211,7 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
             Err(error) => return Err(error.into_write_failure()),
         }
     }
+    let ProposedChange { settings, consumer } = change;
     if !is_set && step.settings.keys().any(|key| key != CONSUMER) {
         client
             .change_queue(&step.name, settings)

@@ -28,9 +28,12 @@ pub(super) struct Step {
     /// Why the file's version is not applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) skipped: Option<&'static str>,
-    /// In a dry run, the retry policy that a new queue gets.
+    /// The queue's resulting retry policy, if it may surprise the file's author.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) retry_policy: Option<String>,
+    /// Whether the queue to create exists as a plain tube.
+    #[serde(skip)]
+    pub(super) is_tube: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -97,6 +100,7 @@ impl Step {
             discards: None,
             skipped: None,
             retry_policy: None,
+            is_tube: false,
         }
     }
 

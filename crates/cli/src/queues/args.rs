@@ -23,7 +23,7 @@ use crate::{
 pub enum QueuesCommand {
     /// Create a queue.
     ///
-    /// Fails if the queue already exists. By default, the queue drops a job at its fourth failure,
+    /// Fails if the queue already exists. By default, the queue buries a job at its fourth failure,
     /// and each beanstalkd `release` is a failure. If your workers decide when to retry, as in
     /// Laravel, use `trellis tubes convert` instead.
     Create {
@@ -49,9 +49,9 @@ pub enum QueuesCommand {
     },
     /// Change the settings of a queue.
     ///
-    /// Omitted settings keep their values. A new name or a plain tube becomes a managed queue with
-    /// the defaults of `queues create`, which can drop a job at its fourth failure or beanstalkd
-    /// `release`. To prevent that, run `trellis tubes convert` first.
+    /// Omitted settings keep their values. A plain tube or a new name becomes a managed queue. It
+    /// delivers as a tube does, without a retry limit or a backoff, unless you give a retry setting
+    /// or a dead-letter queue. The other retry settings then get their defaults.
     Set {
         /// Queue name, or a pattern such as 'mail.*' for all existing tubes and queues with that
         /// prefix.
@@ -288,6 +288,9 @@ pub enum QueuesCommand {
     /// checked, so Laravel fails such a job without running it.
     Retry(RetryArgs),
     /// Move messages to another queue or tube, except those in flight.
+    ///
+    /// Buried messages become ready in the target, so they move only by ID or with `--state dead`,
+    /// which `--error` and `--cause` imply.
     #[command(alias = "mv")]
     Move {
         /// Source queue or tube, or a pattern such as 'mail.*'.

@@ -2,7 +2,7 @@
 //! selected first, so later arrivals are never affected.
 
 use std::{
-    collections::HashSet,
+    collections::{BTreeSet, HashSet},
     io::{self, IsTerminal as _},
 };
 
@@ -10,20 +10,20 @@ use jiff::Timestamp;
 use serde_json::json;
 use trellis_api::{
     Code, Operation as _,
-    bulk::{Action, NewSelection, Selection, Verb},
+    bulk::{Action, NewSelection, Progress, Selection, SkipReason, Verb},
     fields::parse_id,
     messages::{Message, MessageState},
     routes::{ActOnMessages, ListDeadLetters, ListMessages, SelectMessages, ShowMessage},
     search::{DeadLetterQuery, Filter, MessageQuery},
 };
-use trellis_types::{TubeName, limits::BULK_MESSAGES_MAX, shell_word};
+use trellis_types::{TubeName, limits::BULK_MESSAGES_MAX};
 
 use super::{
     args::{FilterArgs, State, SubsetArgs},
-    hints::{mention_failed_jobs, suggest_names},
+    hints::{mention_failed_jobs, mention_held_dead_letters, suggest_names},
     job_ids::locate,
-    patterns::{Scope, all_queues, change_each, read_each},
-    skipped::Targets,
+    patterns::{Holders, Scope, all_queues, change_each, read_each},
+    skipped::{Outcome, require_all_named},
     tables::message_table,
 };
 use crate::{
@@ -196,26 +196,28 @@ fn selection_for(filter: &FilterArgs) -> Result<NewSelection, Failure> {
     })
 }
 
-/// Names the flag that a deletion needs for the running jobs that match its filters.
-fn mention_in_flight(client: &Client, pattern: &str, selection: &NewSelection) {
+/// Counts the running jobs that match the filters of a selection, except in the queue `target`.
+fn count_in_flight(
+    client: &Client,
+    pattern: &str,
+    target: Option<&str>,
+    selection: &NewSelection,
+) -> Result<u64, Failure> {
     if !matches!(selection.state, None | Some(MessageState::InFlight)) {
-        return;
+        return Ok(0);
     }
     let running = NewSelection {
         state: Some(MessageState::InFlight),
         ..selection.clone()
     };
     let counts = read_each(client, pattern, Scope::InFlight, |name| {
+        if target == Some(name.as_str()) {
+            return Ok(0);
+        }
         let request = SelectMessages::request(name.clone(), running.clone());
         Ok(client.call(&request)?.parse()?.count)
-    });
-    let count = counts.iter().flatten().map(|(_, count)| count).sum();
-    if count > 0 {
-        let messages = message_count(count);
-        notice(&format!(
-            "this skips {messages} in flight: add --in-flight to delete running jobs too"
-        ));
-    }
+    })?;
+    Ok(counts.iter().map(|(_, count)| count).sum())
 }
 
 /// Adds the progress so far to the error of an action that takes several requests.
@@ -228,6 +230,15 @@ pub(super) fn partial_failure(error: ClientError, done: u64, total: u64) -> Fail
     } else {
         error.failure
     }
+}
+
+/// Counts the messages that valid IDs name. `7` and `msg_7` are the same one.
+pub(super) fn count_distinct(ids: &[String]) -> u64 {
+    let jobs: BTreeSet<_> = ids
+        .iter()
+        .filter_map(|id| parse_id("id", id).ok())
+        .collect();
+    jobs.len() as u64
 }
 
 pub(super) fn select_all(state: Option<MessageState>) -> NewSelection {
@@ -256,17 +267,6 @@ impl BulkAction<'_> {
             };
             mention_failed_jobs(&client, queue, "retry", flags);
         }
-        if self.verb == Verb::Retry
-            && subset.ids.is_empty()
-            && let Ok(Some(held)) = client.queue(queue)
-            && held.ready_dead_letters > 0
-        {
-            notice(&format!(
-                "{queue} holds {} that died in other queues; `trellis queues redrive {word}` returns them",
-                message_count(held.ready_dead_letters),
-                word = shell_word(queue)
-            ));
-        }
         let Some(limit) = subset.limit else {
             let state = (self.verb == Verb::Retry).then_some(MessageState::Dead);
             let selection = NewSelection {
@@ -275,9 +275,23 @@ impl BulkAction<'_> {
             };
             return self.apply(queue, &subset.ids, selection, confirm, common);
         };
+        if self.verb == Verb::Retry {
+            mention_held_dead_letters(&client, queue);
+        }
         let mut left = limit as usize;
+        // A redrive lists the dead letters where they are, so it must not leave any to the sources.
+        let holders = match self.verb {
+            Verb::Retry => Holders::read(&client, queue)?,
+            _ => Holders::default(),
+        };
+        let mut seen = HashSet::new();
         let targets = read_each(&client, queue, Scope::All, |name| {
-            let ids = self.first_dead_letters(&client, name, &filter, left)?;
+            let filter = Filter {
+                except_sources: holders.except_sources(name.as_str()),
+                ..filter.clone()
+            };
+            let ids = self.first_dead_letters(&client, name, &filter, left, &seen)?;
+            seen.extend(ids.iter().cloned());
             left -= ids.len();
             Ok(ids)
         })?;
@@ -307,33 +321,34 @@ impl BulkAction<'_> {
             });
             return Ok(());
         }
-        let mut done = 0;
+        let mut outcome = Outcome::default();
         change_each(
             targets,
             |(name, _)| name.as_str(),
             |(name, ids)| {
                 for ids in ids.chunks(BULK_MESSAGES_MAX) {
-                    let request =
-                        ActOnMessages::request(name.clone(), self.body(Some(ids.to_vec()), None));
-                    let progress = client
-                        .call(&request)
-                        .map_err(|error| partial_failure(error, done, total))?;
-                    done += progress.parse()?.done;
+                    let progress = self.change(client, name, ids);
+                    outcome.add(
+                        progress.map_err(|error| partial_failure(error, outcome.done, total))?,
+                    );
                 }
                 Ok(())
             },
         )?;
-        self.report(client, done, total, common);
+        outcome.complete(total);
+        self.report(client, pattern, &outcome, common);
+        outcome.require_all_sources()?;
         client.require_all_shards()
     }
 
-    /// The IDs of up to `limit` messages that the action applies to.
+    /// The IDs of up to `limit` messages that the action applies to, apart from those in `seen`.
     fn first_dead_letters(
         self,
         client: &Client,
         name: &TubeName,
         filter: &Filter,
         limit: usize,
+        seen: &HashSet<String>,
     ) -> Result<Vec<String>, ClientError> {
         let states: &[_] = match self.verb {
             Verb::Retry => &[None],
@@ -367,7 +382,7 @@ impl BulkAction<'_> {
                 for message in page
                     .messages
                     .into_iter()
-                    .filter(|item| self.applies_to(item))
+                    .filter(|item| self.applies_to(item) && !seen.contains(&item.id))
                 {
                     has_keys |= self.verb == Verb::Redrive && message.key.is_some();
                     let died_at = message
@@ -431,45 +446,26 @@ impl BulkAction<'_> {
             return self.preview(queue, ids, common);
         }
         let client = common.connect()?;
-        let name = queue_name(queue)?;
-        // Only these actions remove a message from the queue, so one that remains was skipped.
-        let removes = matches!(self.verb, Verb::Delete | Verb::Move);
-        let targets = (removes && ids.len() <= BULK_MESSAGES_MAX)
-            .then(|| Targets::look_up(&client, &name, ids));
-        let done = self.change(&client, queue, ids)?;
-        self.report(&client, done, ids.len() as u64, common);
-        if done == ids.len() as u64 {
-            return Ok(());
-        }
-        if let Some(targets) = targets {
-            targets.explain_skipped(|id| self.remedy_in_flight(queue, id));
-        }
-        if self.verb == Verb::Delete {
+        let mut outcome = Outcome::default();
+        outcome.add(self.change(&client, &queue_name(queue)?, ids)?);
+        let named = count_distinct(ids);
+        outcome.complete(named);
+        self.report(&client, queue, &outcome, common);
+        if self.verb == Verb::Delete && outcome.has_skipped(SkipReason::NotFound) {
             mention_failed_jobs(&client, queue, "dismiss", " ID");
         }
-        Ok(())
+        require_all_named(outcome.done, named)
     }
 
-    fn remedy_in_flight(self, queue: &str, id: &str) -> String {
-        let (queue, id) = (shell_word(queue), shell_word(id));
-        match self.verb {
-            Verb::Delete => format!("`trellis queues purge {queue} {id} --in-flight` deletes it"),
-            _ => format!(
-                "run `trellis queues pause {queue}`, and try again when its delivery has ended"
-            ),
-        }
-    }
-
-    /// Applies the action to `ids`, and returns the number of messages that it has changed.
+    /// Applies the action to `ids`.
     pub(super) fn change(
         self,
         client: &Client,
-        queue: &str,
+        queue: &TubeName,
         ids: &[String],
-    ) -> Result<u64, Failure> {
-        let request =
-            ActOnMessages::request(queue_name(queue)?, self.body(Some(ids.to_vec()), None));
-        Ok(client.call(&request)?.parse()?.done)
+    ) -> Result<Progress, ClientError> {
+        let request = ActOnMessages::request(queue.clone(), self.body(Some(ids.to_vec()), None));
+        Ok(client.call(&request)?.parse()?)
     }
 
     /// Returns the messages in `ids` that the action would change.
@@ -525,16 +521,22 @@ impl BulkAction<'_> {
         pattern: &str,
         selection: &NewSelection,
     ) -> Result<Vec<(TubeName, Selection)>, Failure> {
+        let mut holders = Holders::default();
         let names = match pattern.strip_suffix('*') {
             None => vec![pattern.to_owned()],
-            Some(prefix) => (all_queues(client, prefix)?.into_iter())
-                .filter(|queue| {
+            Some(prefix) => {
+                let mut queues = all_queues(client, prefix)?;
+                holders = Holders::among(prefix, &queues);
+                queues.retain(|queue| {
                     let at_rest = queue.ready + queue.delayed + queue.dead + queue.buried;
-                    at_rest > 0 || (self.in_flight && queue.in_flight > 0)
-                })
-                .map(|queue| queue.name)
-                .filter(|name| self.target != Some(name))
-                .collect(),
+                    let has_messages = at_rest > 0 || (self.in_flight && queue.in_flight > 0);
+                    // The target's dead letters in other queues can move back to it.
+                    let has_dead_letters_elsewhere =
+                        selection.state == Some(MessageState::Dead) && queue.dead > queue.buried;
+                    has_messages && (self.target != Some(&queue.name) || has_dead_letters_elsewhere)
+                });
+                queues.into_iter().map(|queue| queue.name).collect()
+            }
         };
         // Only a selection of that state counts the messages in flight.
         let mut parts = vec![selection.clone()];
@@ -548,7 +550,12 @@ impl BulkAction<'_> {
         for name in names {
             let queue = queue_name(&name)?;
             for part in &parts {
-                let request = SelectMessages::request(queue.clone(), part.clone());
+                let mut part = part.clone();
+                // Only this state includes the dead letters in other queues.
+                if part.state == Some(MessageState::Dead) {
+                    part.filter.except_sources = holders.except_sources(&name);
+                }
+                let request = SelectMessages::request(queue.clone(), part);
                 let found = match client.call(&request) {
                     // A plain tube disappears when it becomes empty.
                     Err(error) if error.has_code(Code::QueueNotFound) && name != pattern => {
@@ -573,18 +580,34 @@ impl BulkAction<'_> {
         common: &CommonArgs,
     ) -> Result<(), Failure> {
         let client = common.connect()?;
-        let selections = self.select(&client, queue, &selection)?;
+        let mut selections = self.select(&client, queue, &selection)?;
         if selections.is_empty() {
             suggest_names(&client, queue, selection.filter.name.as_deref(), str::eq);
         }
-        if self.verb == Verb::Delete && !self.in_flight {
-            mention_in_flight(&client, queue, &selection);
+        if selection.state == Some(MessageState::Dead) {
+            mention_held_dead_letters(&client, queue);
         }
-        if selections.is_empty() && !confirm.dry_run {
-            self.report(&client, 0, 0, common);
-            return client.require_all_shards();
+        let skips_in_flight = self.verb != Verb::Retry && !self.in_flight;
+        let running = if skips_in_flight {
+            count_in_flight(&client, queue, self.target, &selection)?
+        } else {
+            0
+        };
+        // All of these are counted in `running`.
+        if skips_in_flight && selection.state == Some(MessageState::InFlight) {
+            selections.clear();
         }
-        let count = selections.iter().map(|(_, found)| found.count).sum();
+        let buried = if self.verb == Verb::Move && selection.state.is_none() {
+            selections.iter().map(|(_, found)| found.buried).sum()
+        } else {
+            0
+        };
+        let selected: u64 = selections.iter().map(|(_, found)| found.count).sum();
+        let in_target: u64 = (selections.iter())
+            .filter(|(name, _)| self.target == Some(name.as_str()))
+            .map(|(_, found)| found.buried)
+            .sum();
+        let count = selected - buried - in_target;
         let is_partial = selections.iter().any(|(_, found)| found.at_least.is_some());
         let more = if is_partial { "more than " } else { "" };
         let mut names: Vec<_> = selections.iter().map(|(name, _)| name.as_str()).collect();
@@ -599,6 +622,12 @@ impl BulkAction<'_> {
             "{} {more}{messages} of {queues}{}",
             self.prefix, self.suffix
         );
+        let mut outcome = Outcome::default();
+        outcome.skip(SkipReason::InFlight, running);
+        if confirm.dry_run {
+            outcome.skip(SkipReason::Buried, buried);
+            outcome.explain(self.verb, queue);
+        }
         if confirm.dry_run && common.json {
             // Scripts expect `done` for an empty selection.
             let report = match count {
@@ -608,49 +637,72 @@ impl BulkAction<'_> {
             print(&format!("{}\n", client.with_silent_groups(report)));
             return Ok(());
         }
-        if !confirmed(&description, confirm)? {
+        if (count > 0 || is_partial || confirm.dry_run) && !confirmed(&description, confirm)? {
             let sample = selections.into_iter().flat_map(|(_, found)| found.sample);
-            print(&message_table(&sample.collect::<Vec<_>>()));
+            let is_included =
+                |message: &Message| buried == 0 || message.state != Some(MessageState::Dead);
+            print(&message_table(
+                &sample.filter(is_included).collect::<Vec<_>>(),
+            ));
             return Ok(());
         }
-        let mut done = 0;
         change_each(
             &selections,
             |(name, _)| name.as_str(),
-            |(name, found)| {
-                let mut selection = found.selection.clone();
-                loop {
-                    let body = self.body(None, Some(selection.clone()));
-                    let progress = client.call(&ActOnMessages::request(name.clone(), body));
-                    let progress = progress.map_err(|error| partial_failure(error, done, count))?;
-                    let progress = progress.parse()?;
-                    done += progress.done;
-                    match progress.selection {
-                        Some(next) if progress.left > 0 && next != selection => selection = next,
-                        _ => return Ok(()),
-                    }
-                    if io::stderr().is_terminal() {
-                        print_stderr(&format!("{done} of {count}\n"));
-                    }
-                }
-            },
+            |(name, found)| self.finish_selection(&client, name, found, count, &mut outcome),
         )?;
-        self.report(&client, done, count, common);
-        if self.in_flight && done < count {
+        outcome.complete(selected + running);
+        self.report(&client, queue, &outcome, common);
+        if self.in_flight && outcome.done < count {
             notice("to delete a job that keeps changing its state, pass its ID");
         }
+        outcome.require_all_sources()?;
         client.require_all_shards()
     }
 
-    fn report(self, client: &Client, done: u64, total: u64, common: &CommonArgs) {
-        let skipped = match total.saturating_sub(done) {
+    /// Repeats the request until the selection of one queue is done. `total` is the number of
+    /// messages in all queues.
+    fn finish_selection(
+        self,
+        client: &Client,
+        queue: &TubeName,
+        found: &Selection,
+        total: u64,
+        outcome: &mut Outcome,
+    ) -> Result<(), Failure> {
+        let mut selection = found.selection.clone();
+        loop {
+            let body = self.body(None, Some(selection.clone()));
+            let response = client.call(&ActOnMessages::request(queue.clone(), body));
+            let response = response.map_err(|error| partial_failure(error, outcome.done, total))?;
+            let mut progress = response.parse()?;
+            let next = progress.selection.take();
+            let has_more = progress.left > 0;
+            outcome.add(progress);
+            match next {
+                Some(next) if has_more && next != selection => selection = next,
+                _ => return Ok(()),
+            }
+            if io::stderr().is_terminal() {
+                print_stderr(&format!("{} of {total}\n", outcome.done));
+            }
+        }
+    }
+
+    fn report(self, client: &Client, queue: &str, outcome: &Outcome, common: &CommonArgs) {
+        let skipped = match outcome.skipped() {
             0 => String::new(),
-            skipped => format!("; {skipped} skipped (changed in the meantime or not eligible)"),
+            skipped => format!("; {skipped} skipped"),
         };
         print(&if common.json {
-            format!("{}\n", client.with_silent_groups(json!({ "done": done })))
+            format!("{}\n", client.with_silent_groups(outcome.to_json()))
         } else {
-            format!("{}: {}{skipped}\n", self.past_tense, message_count(done))
+            format!(
+                "{}: {}{skipped}\n",
+                self.past_tense,
+                message_count(outcome.done)
+            )
         });
+        outcome.explain(self.verb, queue);
     }
 }

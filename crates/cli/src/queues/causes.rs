@@ -13,7 +13,7 @@ use trellis_types::TubeName;
 use super::{
     args::State,
     hints::mention_failed_jobs,
-    patterns::{Scope, print_each},
+    patterns::{Holders, Scope, print_each},
 };
 use crate::{
     args::CommonArgs,
@@ -24,7 +24,20 @@ use crate::{
 
 pub(super) fn list(pattern: &str, state: State, common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
+    let holders = match state {
+        State::Dead => Holders::read(&client, pattern)?,
+        _ => Holders::default(),
+    };
     let read = |queue: &TubeName| match state.live() {
+        Some(state) if queue.as_str() != pattern => {
+            let except_sources = holders.except_sources(queue.as_str());
+            let query = CauseQuery {
+                state: Some(state),
+                held: except_sources.is_some(),
+                except_sources,
+            };
+            client.call(&ListCauses::request(queue.clone(), ()).with_query(query))
+        }
         Some(state) => count_messages(&client, queue, state),
         None => client.call(&ListFailureCauses::request(queue.clone(), ())),
     };
@@ -53,27 +66,23 @@ fn count_messages(
     queue: &TubeName,
     state: MessageState,
 ) -> Result<Response<Causes>, ClientError> {
-    let count = |state| {
-        let query = CauseQuery { state: Some(state) };
-        client.call(&ListCauses::request(queue.clone(), ()).with_query(query))
+    let mut query = CauseQuery {
+        state: Some(state),
+        ..CauseQuery::default()
     };
-    let mut response = count(state)?;
-    // The dead letters that a queue holds for other queues are ready in it.
     if state == MessageState::Dead
-        && let Some(held) = client
-            .queue(queue.as_str())?
-            .filter(|found| found.ready_dead_letters > 0)
+        && let Some(found) = client.queue(queue.as_str())?
     {
-        if held.dead == 0 && held.ready == held.ready_dead_letters {
-            response = count(MessageState::Ready)?;
-        } else {
+        query.held = found.held_dead_letters > 0;
+        // A node of 0.8.0 reports only the ready ones, and cannot include them.
+        if !query.held && found.ready_dead_letters > 0 {
             notice(&format!(
                 "{queue} also holds {} that died in other queues: see --state ready",
-                message_count(held.ready_dead_letters)
+                message_count(found.ready_dead_letters)
             ));
         }
     }
-    Ok(response)
+    client.call(&ListCauses::request(queue.clone(), ()).with_query(query))
 }
 
 fn format_causes(found: Causes) -> Option<String> {

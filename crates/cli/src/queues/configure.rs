@@ -8,8 +8,7 @@ use trellis_api::{
     conversion::{FAILED_HISTORY_DEFAULT_S, HISTORY_DEFAULT_S},
     queues::{ProposedChange, Queue},
     routes::DeleteQueue,
-    settings::{ChangedSettings, Exhausted, Settings},
-    sqs::SqsSettings,
+    settings::{ChangedSettings, Settings},
 };
 use trellis_types::shell_word;
 
@@ -22,9 +21,10 @@ use crate::{
     args::CommonArgs,
     client::{Client, ClientError, Response, queue_name},
     confirm::{ConfirmArgs, accept_loss, confirmed},
+    defaults,
     exit::{Exit, Failure},
     output::{notice, print, setting_change, setting_text},
-    preflight::{Impact, all_settings, dead_letter_order, preview, supports_failed_history},
+    preflight::{Impact, all_settings, dead_letter_order, preview},
     slips::check_new_names,
     sqs_attributes::SQS,
 };
@@ -87,9 +87,9 @@ pub(super) fn convert(
     let client = common.connect()?;
     let like_a_tube = || SettingsArgs::like_a_tube(history_s.unwrap_or(HISTORY_DEFAULT_S));
     // A period that the user has chosen applies to failed jobs too.
-    let failed_history = |name: &str| -> Result<Option<u32>, ClientError> {
-        let gets_default = history_s.is_none() && supports_failed_history(&client, name)?;
-        Ok(gets_default.then_some(FAILED_HISTORY_DEFAULT_S))
+    let failed_history = match history_s {
+        Some(_) => None,
+        None => Some(FAILED_HISTORY_DEFAULT_S),
     };
     let Some(prefix) = pattern.strip_suffix('*') else {
         let current = client.settings(pattern)?;
@@ -98,7 +98,7 @@ pub(super) fn convert(
             None => like_a_tube(),
         };
         if current.is_none_or(|current| current.history_s.is_none()) {
-            settings = settings.with_failed_history(failed_history(pattern)?);
+            settings = settings.with_failed_history(failed_history);
         }
         return set(pattern, &settings, confirm, common);
     };
@@ -118,23 +118,12 @@ pub(super) fn convert(
         ));
         return Ok(());
     }
-    // The tubes can be in shards with different feature levels.
-    let mut by_period = BTreeMap::<_, (SettingsArgs, Vec<String>)>::new();
-    for name in &names {
-        let period = failed_history(name)?;
-        let (_, names) = by_period
-            .entry(period)
-            .or_insert_with(|| (like_a_tube().with_failed_history(period), Vec::new()));
-        names.push(name.clone());
-    }
-    let mut plans = Vec::new();
-    for (settings, names) in by_period.values() {
-        plans.push(Plan::check(&client, names, settings, Mode::Create)?);
-    }
+    let settings = like_a_tube().with_failed_history(failed_history);
+    let plan = Plan::check(&client, &names, &settings, Mode::Create)?;
     if !confirm.dry_run {
         confirmed(&format!("convert {}", names.join(", ")), confirm)?;
     }
-    plans.iter().try_for_each(|plan| plan.run(confirm, common))
+    plan.run(confirm, common)
 }
 
 /// Returns the settings that `tubes convert` changes if the tube is already a queue. Fails if the
@@ -150,7 +139,7 @@ fn repeated_conversion(
         return Ok(SettingsArgs::only_history(history_s));
     }
     let history = history_s
-        .map(|seconds| format!(" --history {seconds}"))
+        .map(|seconds| format!(" --history {seconds}s"))
         .unwrap_or_default();
     let reason = format!(
         "queue {queue} already exists with its own retry policy ({}); to leave retries to its workers, run \
@@ -172,8 +161,8 @@ struct Plan<'a> {
     client: &'a Client,
     changes: ChangedSettings,
     only_new: bool,
-    /// The dead-letter queue, if it has to be created.
-    dead_letter_queue: Option<&'a str>,
+    /// The name and settings of the dead-letter queue, if it has to be created.
+    dead_letter_queue: Option<(&'a str, ChangedSettings)>,
     queues: Vec<PlannedQueue>,
 }
 
@@ -181,6 +170,8 @@ struct PlannedQueue {
     name: String,
     /// The current settings; null if it is not a queue yet.
     before: Value,
+    /// The settings with which it is created if it is not a queue yet.
+    initial: ChangedSettings,
     impact: Impact,
 }
 
@@ -199,13 +190,21 @@ impl<'a> Plan<'a> {
         let (mut planned, mut queues, mut dead_letter_queue) = (BTreeMap::new(), Vec::new(), None);
         if let Some(name) = &args.dead_letter_queue
             && args.create_dead_letter_queue
-            && client.settings(name)?.is_none()
+            && let existing = client.queue(name)?
+            && existing.as_ref().is_none_or(|tube| !tube.managed)
         {
-            preview(client, name, &ProposedChange::default(), dry_run)?;
+            let creation = ProposedChange {
+                settings: defaults::for_dead_letter_queue(
+                    change.settings.sqs.is_some(),
+                    existing.is_some(),
+                ),
+                consumer: None,
+            };
+            preview(client, name, &creation, dry_run)?;
             planned.insert(name.clone(), None);
-            dead_letter_queue = Some(name.as_str());
+            dead_letter_queue = Some((name.as_str(), creation.settings));
         }
-        let mut new_names = Vec::from_iter(dead_letter_queue);
+        let mut new_names: Vec<_> = dead_letter_queue.iter().map(|(name, _)| *name).collect();
         for name in names {
             let existing = client.queue(name)?;
             if existing.is_none() {
@@ -215,11 +214,21 @@ impl<'a> Plan<'a> {
             if only_new && !before.is_null() {
                 return Err(already_exists_error(name));
             }
-            let impact = preview(client, name, &change, dry_run)?;
+            let initial = if only_new || !before.is_null() {
+                change.settings.clone()
+            } else {
+                defaults::for_tube(&change.settings, existing.is_some())
+            };
+            let proposed = ProposedChange {
+                settings: initial.clone(),
+                consumer: None,
+            };
+            let impact = preview(client, name, &proposed, dry_run)?;
             planned.insert(name.clone(), change.settings.dead_letter_queue.clone());
             queues.push(PlannedQueue {
                 name: name.clone(),
                 before,
+                initial,
                 impact,
             });
         }
@@ -293,7 +302,7 @@ impl<'a> Plan<'a> {
 
     /// Prints the changes that would be made.
     fn print_dry_run(&self, common: &CommonArgs) {
-        if let Some(name) = self.dead_letter_queue
+        if let Some((name, _)) = &self.dead_letter_queue
             && !common.json
         {
             print(&format!("{name} would be created\n"));
@@ -346,15 +355,15 @@ impl<'a> Plan<'a> {
                 None => compare(name, old, new),
             }
         }
-        // Setting only the period of history resets that of failed jobs. A new queue shows this if
-        // it has no retry limit, because a conversion otherwise keeps failed jobs for a week.
+        // A shorter history also shortens the period of failed jobs. A new queue shows this period
+        // if it has no retry limit, because a conversion otherwise keeps failed jobs for a week.
         let is_relevant = !is_new || self.changes.max_retries == Some(None);
         if is_relevant
             && self.changes.history_s.is_some()
             && self.changes.failed_history_s.is_none()
         {
             let name = "failed_history_s";
-            compare(name, &before[name], &Value::Null);
+            compare(name, &before[name], &json!(queue.impact.settings)[name]);
         }
         if self.changes.sqs.is_some() && before[SQS].is_null() {
             changes.insert(0, "for SQS clients".to_owned());
@@ -368,15 +377,10 @@ impl<'a> Plan<'a> {
     }
 
     /// Creates the dead-letter queue if that is planned, and returns its name if this call created
-    /// it. The new queue buries messages that fail again.
+    /// it.
     fn create_dead_letter_queue(&self) -> Result<Option<&'a str>, Failure> {
-        let Some(name) = self.dead_letter_queue else {
+        let Some((name, settings)) = self.dead_letter_queue.clone() else {
             return Ok(None);
-        };
-        let settings = ChangedSettings {
-            exhausted: Some(Exhausted::Bury),
-            sqs: self.changes.sqs.map(|_| SqsSettings::default()),
-            ..ChangedSettings::default()
         };
         match self.client.create_queue(name, settings) {
             Ok(_) => Ok(Some(name)),
@@ -387,7 +391,7 @@ impl<'a> Plan<'a> {
 
     fn write(&self, queue: &PlannedQueue) -> Result<Response<Queue>, ClientError> {
         if queue.before.is_null() {
-            match self.client.create_queue(&queue.name, self.changes.clone()) {
+            match self.client.create_queue(&queue.name, queue.initial.clone()) {
                 // Another client has created it since the check.
                 Err(error) if error.has_code(Code::Conflict) && !self.only_new => {}
                 created => return created,
@@ -429,14 +433,10 @@ impl<'a> Plan<'a> {
 fn format_effects(queue: &PlannedQueue, requested: &Value) -> String {
     let (name, is_new) = (&queue.name, queue.before.is_null());
     let Some(settings) = &queue.impact.settings else {
-        let defaults = is_new
-            .then(|| format!("{name}: omitted settings get their defaults, such as 3 retries\n"));
-        return defaults.unwrap_or_default();
+        return String::new();
     };
-    let defaults = json!(Settings {
-        exhausted: settings.exhausted,
-        ..Settings::from(&Default::default())
-    });
+    let defaults = queue.initial.apply(&Default::default()).ok();
+    let defaults = json!(defaults.as_ref().map(Settings::from));
     let (before, after) = (
         if is_new { &defaults } else { &queue.before },
         json!(settings),
@@ -450,16 +450,7 @@ fn format_effects(queue: &PlannedQueue, requested: &Value) -> String {
             );
         }
     }
-    text += &format!("{name}: {}\n", retry_summary(settings));
-    let gets_default_limit =
-        is_new && settings.max_retries.is_some() && requested.get("max_retries").is_none();
-    if gets_default_limit {
-        text += &format!(
-            "{name}: to leave retries to the workers, first run `trellis tubes convert {}`\n",
-            shell_word(name)
-        );
-    }
-    text
+    text + &format!("{name}: {}\n", retry_summary(settings))
 }
 
 fn already_exists_error(queue: &str) -> Failure {

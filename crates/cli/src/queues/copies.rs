@@ -93,13 +93,11 @@ pub(super) struct Originals {
 }
 
 impl Originals {
-    /// Finds the finished messages that match `query` and have no copy. If `ids` is given, only
-    /// those messages are considered.
+    /// Finds the finished messages that match `query` and have no copy.
     pub(super) fn find(
         client: &Client,
         queue: &TubeName,
         query: &SearchQuery,
-        ids: Option<&BTreeSet<JobId>>,
     ) -> Result<Self, ClientError> {
         // Find the copies that were already sent. A copy is sent after its original has finished,
         // so the search need not go back further than `query.since`.
@@ -115,8 +113,7 @@ impl Originals {
         let (mut jobs, mut skipped) = (BTreeMap::new(), Tally::default());
         let (history, unsearched) =
             for_each_match(client, queue.as_str(), query.clone(), |message| {
-                let is_wanted = |job: &JobId| ids.is_none_or(|ids| ids.contains(job));
-                let Some(job) = parse_id("id", &message.id).ok().filter(is_wanted) else {
+                let Ok(job) = parse_id("id", &message.id) else {
                     return;
                 };
                 // A search for done messages also finds completed copies from an earlier resend.

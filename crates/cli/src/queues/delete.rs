@@ -13,7 +13,7 @@ use crate::{
     client::{Client, ClientError, queue_name},
     confirm::{ConfirmArgs, confirmed},
     exit::{Exit, Failure},
-    output::{message_count, print},
+    output::{failed_job_count, message_count, print},
 };
 
 /// How many times a deletion with `--yes` restarts because new messages have arrived.
@@ -31,10 +31,15 @@ pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Resul
         queue = client.call(&show)?.parse()?;
     }
     let messages = backlog(&queue);
-    if messages > 0 || confirm.dry_run {
+    // Failed jobs exist only in the queue's history, which is deleted with it.
+    let failed_jobs = match queue.failed_jobs {
+        0 => String::new(),
+        count => format!(", and {} in its history", failed_job_count(count)),
+    };
+    if messages > 0 || queue.failed_jobs > 0 || confirm.dry_run {
         check_deletable(&client, &queue)?;
         let action = format!(
-            "delete the queue {name} and its {} ({} in flight)",
+            "delete the queue {name} and its {} ({} in flight){failed_jobs}",
             message_count(messages),
             queue.in_flight
         );
@@ -53,14 +58,13 @@ pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Resul
         }
     };
     print(&format!(
-        "deleted queue {name} and {}\n",
+        "deleted queue {name} and {}{failed_jobs}\n",
         message_count(deleted)
     ));
     Ok(())
 }
 
-/// Refuses what the cluster would refuse, before a dry run or a prompt. Nodes of earlier releases
-/// delete the messages before they notice that a dead-letter queue is in use.
+/// Refuses what the cluster would refuse, before a dry run or a prompt.
 fn check_deletable(client: &Client, queue: &Queue) -> Result<(), Failure> {
     let name = &queue.name;
     if !queue.managed {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_api::{
-    Code, Operation as _,
+    Operation as _,
     failed_jobs::{FailedJobSelection, FullKey, IDS_MAX},
     fields::{message_id, parse_id},
     history::SearchQuery,
@@ -18,7 +18,7 @@ use trellis_types::{JobId, TubeName};
 use super::{
     args::State,
     bulk::partial_failure,
-    copies::{FullKeys, Originals, has_body, is_key_full},
+    copies::{FullKeys, has_body, is_key_full},
     hints::suggest_names,
     keys::read_full_keys,
     patterns::{Scope, change_each, read_each},
@@ -32,8 +32,6 @@ use crate::{
     exit::{Exit, Failure},
     output::{failed_job_count, job_count, one_line},
 };
-
-const OLDER_RELEASE: &str = "the node runs an older release";
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Verb {
@@ -55,15 +53,8 @@ pub(super) struct Plan<'a> {
 /// A part of a [`Plan`]: a set of jobs in one queue, and the counts from their dry run.
 struct Part {
     queue: TubeName,
-    jobs: Jobs,
+    selection: FailedJobSelection,
     expected: Progress,
-}
-
-enum Jobs {
-    Selected(FailedJobSelection),
-    /// Jobs that the CLI has listed and resends itself, because the node runs an older release that
-    /// has no route for retrying failed jobs.
-    Listed(Originals),
 }
 
 /// The combined results of the API requests that retry or dismiss a set of failed jobs.
@@ -139,7 +130,7 @@ impl<'a> Plan<'a> {
             plan.follow_pages(queue, selection.clone(), &mut expected)?;
             plan.parts.push(Part {
                 queue: queue.clone(),
-                jobs: Jobs::Selected(selection),
+                selection,
                 expected,
             });
             Ok(())
@@ -173,52 +164,13 @@ impl<'a> Plan<'a> {
     ) -> Result<(), ClientError> {
         for selection in dry_runs(query, ids) {
             let mut expected = Progress::default();
-            match self.follow_pages(queue, selection.clone(), &mut expected) {
-                Err(error) if error.has_code(Code::RouteNotFound) => {
-                    return self.add_without_route(queue, query, ids);
-                }
-                result => result?,
-            }
+            self.follow_pages(queue, selection.clone(), &mut expected)?;
             self.parts.push(Part {
                 queue: queue.clone(),
-                jobs: Jobs::Selected(selection),
+                selection,
                 expected,
             });
         }
-        Ok(())
-    }
-
-    fn add_without_route(
-        &mut self,
-        queue: &TubeName,
-        query: &SearchQuery,
-        ids: Option<&BTreeSet<JobId>>,
-    ) -> Result<(), ClientError> {
-        if self.verb == Verb::Dismiss {
-            return Err(Failure::new(
-                Exit::Failed,
-                format!("{OLDER_RELEASE}, which cannot dismiss failed jobs"),
-            )
-            .into());
-        }
-        let query = SearchQuery {
-            only_unresolved: false,
-            ..State::Failed.restrict(query.clone())
-        };
-        let originals = Originals::find(self.client, queue, &query, ids)?;
-        let expected = Progress {
-            tally: Tally {
-                unchecked: originals.jobs.len() as u64,
-                ..originals.skipped
-            },
-            unchecked_reasons: [OLDER_RELEASE.to_owned()].into(),
-            ..Progress::default()
-        };
-        self.parts.push(Part {
-            queue: queue.clone(),
-            jobs: Jobs::Listed(originals),
-            expected,
-        });
         Ok(())
     }
 
@@ -305,30 +257,17 @@ impl<'a> Plan<'a> {
         force: bool,
         progress: &mut Progress,
     ) -> Result<(), ClientError> {
-        match &part.jobs {
-            Jobs::Selected(selection) if !part.is_empty() => {
-                let selection = FailedJobSelection {
-                    dry_run: false,
-                    force: force && part.expected.tally.unchecked > 0,
-                    cursor: part.expected.start.clone(),
-                    ..selection.clone()
-                };
-                self.follow_pages(&part.queue, selection, progress)
-            }
-            Jobs::Listed(originals) if force => {
-                progress.tally.add(originals.skipped);
-                originals.send(
-                    self.client,
-                    &part.queue,
-                    &mut progress.tally,
-                    &mut progress.full_keys,
-                )
-            }
-            Jobs::Selected(_) | Jobs::Listed(_) => {
-                progress.tally.add(part.expected.tally);
-                Ok(())
-            }
+        if part.is_empty() {
+            progress.tally.add(part.expected.tally);
+            return Ok(());
         }
+        let selection = FailedJobSelection {
+            dry_run: false,
+            force: force && part.expected.tally.unchecked > 0,
+            cursor: part.expected.start.clone(),
+            ..part.selection.clone()
+        };
+        self.follow_pages(&part.queue, selection, progress)
     }
 
     fn accepts_unchecked(&self, expected: Tally, confirm: &ConfirmArgs) -> Result<bool, Failure> {
@@ -483,7 +422,7 @@ fn oldest_ids(
 fn require_history(client: &Client, queue: &str) -> Result<(), Failure> {
     let mut query = SearchQuery::default();
     query.list.limit = Some(1);
-    let history = read_page(client, queue, &mut query)?.history;
+    let history = read_page(client, queue, &query)?.history;
     match history.complete_since {
         Some(_) => Ok(()),
         None => Err(Failure::new(Exit::Failed, history.summary)),

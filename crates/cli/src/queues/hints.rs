@@ -41,7 +41,7 @@ impl FailureCounts {
                 }
                 counts.failed_jobs += queue.failed_jobs;
                 counts.expired_jobs += queue.expired_failed_jobs;
-                counts.dead_letters += queue.dead.max(queue.buried);
+                counts.dead_letters += queue.dead;
             }
             if held <= sent_away {
                 counts.holders.clear();
@@ -49,7 +49,7 @@ impl FailureCounts {
         } else if let Ok(Some(queue)) = client.queue(pattern) {
             counts.failed_jobs = queue.failed_jobs;
             counts.expired_jobs = queue.expired_failed_jobs;
-            counts.dead_letters = queue.dead.max(queue.buried);
+            counts.dead_letters = queue.dead;
             counts
                 .holders
                 .extend((queue.ready_dead_letters > 0).then_some(queue.name));
@@ -66,6 +66,21 @@ pub(super) fn mention_failed_jobs(client: &Client, pattern: &str, command: &str,
         let (jobs, queue) = (failed_job_count(count), shell_word(pattern));
         notice(&format!(
             "this does not cover the {jobs} of {queue}: use `trellis queues {command} {queue}{flags}`"
+        ));
+    }
+}
+
+/// Names the queues of `pattern` that hold dead letters whose source is outside the pattern or was
+/// deleted. An action on the state `dead` does not cover those, because they are ready there.
+pub(super) fn mention_held_dead_letters(client: &Client, pattern: &str) {
+    for holder in FailureCounts::read(client, pattern)
+        .holders
+        .iter()
+        .take(SUGGESTIONS_MAX)
+    {
+        notice(&format!(
+            "this does not cover the messages in {holder} that died in other queues; `trellis queues redrive {}` returns them",
+            shell_word(holder)
         ));
     }
 }

@@ -9,7 +9,12 @@ use std::{
 };
 
 use rustix::fs::{FileType, fstat};
+use trellis_limits::text;
+use trellis_types::limits::MESSAGE_BODY_BYTES_MAX;
 
+/// The most bytes that are read for one message. It exceeds the limit of a body, because
+/// surrounding whitespace does not count toward that.
+pub(super) const INPUT_BYTES_MAX: usize = 16 * MESSAGE_BODY_BYTES_MAX;
 /// Input that ends within this time of its first byte forms one block, which is validated before
 /// any of it is sent.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
@@ -22,6 +27,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(super) struct StdinBlocks {
     chunks: Receiver<io::Result<Vec<u8>>>,
     pending: Vec<u8>,
+    /// The length of the unfinished line at the end of `pending`.
+    line_bytes: usize,
     is_file: bool,
     wait: Duration,
     pub(super) has_ended: bool,
@@ -32,8 +39,9 @@ impl StdinBlocks {
         let (sender, chunks) = sync_channel(16);
         thread::spawn(move || {
             let mut buffer = vec![0; CHUNK_BYTES];
+            let mut input = text::decoder(io::stdin());
             loop {
-                let chunk = match io::stdin().read(&mut buffer) {
+                let chunk = match input.read(&mut buffer) {
                     Ok(0) => return,
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                     result => result.map(|count| buffer[..count].to_vec()),
@@ -47,6 +55,7 @@ impl StdinBlocks {
         Self {
             chunks,
             pending: Vec::new(),
+            line_bytes: 0,
             is_file: kind == Ok(FileType::RegularFile),
             wait: FIRST_WAIT,
             has_ended: false,
@@ -57,25 +66,22 @@ impl StdinBlocks {
     pub(super) fn next_block(&mut self) -> io::Result<Vec<u8>> {
         let mut started = None;
         loop {
-            // A regular file is read as one block. So is UTF-16, which cannot be split at a
-            // line-feed byte.
-            let reads_to_end =
-                self.is_file || matches!(self.pending[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
+            // A regular file is read as one block.
             let remaining = self
                 .wait
                 .saturating_sub(started.map_or(Duration::ZERO, |start: Instant| start.elapsed()));
-            if !reads_to_end && (remaining.is_zero() || self.pending.len() >= BLOCK_BYTES_MAX) {
+            if !self.is_file && (remaining.is_zero() || self.pending.len() >= BLOCK_BYTES_MAX) {
                 break;
             }
             match self
                 .chunks
-                .recv_timeout(if reads_to_end { WAIT } else { remaining })
+                .recv_timeout(if self.is_file { WAIT } else { remaining })
             {
                 Ok(chunk) => {
-                    self.pending.extend(chunk?);
+                    self.append(&chunk?)?;
                     started.get_or_insert_with(Instant::now);
                 }
-                Err(RecvTimeoutError::Timeout) if reads_to_end => {}
+                Err(RecvTimeoutError::Timeout) if self.is_file => {}
                 Err(RecvTimeoutError::Timeout) => break,
                 Err(RecvTimeoutError::Disconnected) => {
                     self.has_ended = true;
@@ -83,13 +89,26 @@ impl StdinBlocks {
                 }
             }
         }
-        let end = match self.pending.iter().rposition(|byte| *byte == b'\n') {
-            Some(last) => last + 1,
-            None if self.pending.len() < BLOCK_BYTES_MAX => return Ok(Vec::new()),
-            None => return Err(io::Error::other("a line is too long")),
-        };
+        let end = self.pending.len() - self.line_bytes;
+        if end == 0 {
+            return Ok(Vec::new());
+        }
         self.wait = WAIT;
         let rest = self.pending.split_off(end);
         Ok(mem::replace(&mut self.pending, rest))
+    }
+
+    fn append(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.pending.extend(chunk);
+        self.line_bytes = match chunk.iter().rposition(|byte| *byte == b'\n') {
+            Some(last) => chunk.len() - last - 1,
+            None => self.line_bytes + chunk.len(),
+        };
+        if self.line_bytes > INPUT_BYTES_MAX {
+            let reason =
+                format!("a line exceeds the limit of {MESSAGE_BODY_BYTES_MAX} bytes for a body");
+            return Err(io::Error::other(reason));
+        }
+        Ok(())
     }
 }

@@ -3,13 +3,14 @@
 use trellis_api::{
     Operation as _,
     job::is_name_for,
-    messages::{Message, MessageState, Messages},
+    messages::{Message, Messages},
     routes::{ListDeadLetters, ListMessages, ShowQueue},
     search::{DeadLetterQuery, MessageQuery},
 };
 
 use super::{
     args::{ContentArgs, FilterArgs, PageArgs, State},
+    dead_letter_stage::Stage,
     hints::{mention_failed_jobs, suggest_names},
     pages::{Extent, read_pages},
     search::print_results,
@@ -21,9 +22,6 @@ use crate::{
     exit::Failure,
     output::print,
 };
-
-/// The prefix of a cursor among the dead letters that a queue holds for other queues.
-const HELD_CURSOR: &str = "held:";
 
 /// Runs `trellis queues messages` or `trellis tubes jobs`.
 pub fn list(
@@ -93,7 +91,6 @@ pub(super) fn dead_letters(
 }
 
 /// Lists a queue's own dead letters, and then the dead letters that other queues have moved to it.
-/// The API lists the moved ones as ready messages.
 fn print_dead_letters(
     queue: &str,
     content: &ContentArgs,
@@ -102,35 +99,27 @@ fn print_dead_letters(
 ) -> Result<(), Failure> {
     let (client, name, filter) = (common.connect()?, queue_name(queue)?, content.conditions()?);
     let found = read_pages(page, |cursor, limit| {
-        let held = cursor
-            .as_deref()
-            .and_then(|cursor| cursor.strip_prefix(HELD_CURSOR));
-        let query = MessageQuery {
-            state: held.map(|_| MessageState::Ready),
+        let (stage, cursor) = Stage::split(cursor.as_deref().unwrap_or_default());
+        let mut query = MessageQuery {
             filter: filter.clone(),
-            cursor: held
-                .or(cursor.as_deref())
-                .filter(|cursor| !cursor.is_empty())
-                .map(str::to_owned),
+            cursor,
             limit,
             ..MessageQuery::default()
         };
-        if held.is_some() {
-            let request = ListMessages::request(name.clone(), ()).with_query(query);
-            let mut found = client.call(&request)?.parse()?;
-            found.messages.retain(|message| message.died.is_some());
-            found.next = found.next.map(|next| format!("{HELD_CURSOR}{next}"));
-            return Ok(found);
-        }
-        let request = ListDeadLetters::request(name.clone(), ()).with_query(DeadLetterQuery(query));
-        let mut found = client.call(&request)?.parse()?;
-        if found.next.is_none()
-            && client
-                .queue(queue)?
-                .is_some_and(|found| found.ready_dead_letters > 0)
-        {
-            found.next = Some(HELD_CURSOR.to_owned());
-        }
+        let response = if stage == Stage::Own {
+            client.call(
+                &ListDeadLetters::request(name.clone(), ()).with_query(DeadLetterQuery(query)),
+            )
+        } else {
+            query.state = Some(stage.state());
+            client.call(&ListMessages::request(name.clone(), ()).with_query(query))
+        };
+        let mut found = response?.parse()?;
+        found.messages.retain(|message| stage.includes(message));
+        found.next = match found.next {
+            Some(next) => Some(format!("{}{next}", stage.prefix())),
+            None => next_stage(&client, queue, stage)?.map(|next| next.prefix().to_owned()),
+        };
         Ok(found)
     })?;
     if common.json {
@@ -143,6 +132,22 @@ fn print_dead_letters(
     let text = format_page(&found, dead_letter_table);
     print(&text.unwrap_or_else(|| format!("{queue} has no {matching}dead letters\n")));
     Ok(())
+}
+
+/// Returns the next stage in which the queue may have dead letters.
+fn next_stage(client: &Client, queue: &str, current: Stage) -> Result<Option<Stage>, Failure> {
+    let Some(queue) = client.queue(queue)? else {
+        return Ok(None);
+    };
+    let is_holder = queue.held_dead_letters + queue.ready_dead_letters > 0;
+    Ok(Stage::ALL.into_iter().find(|stage| {
+        let messages = match stage {
+            Stage::Own => 0,
+            Stage::HeldReady => queue.ready,
+            Stage::HeldDelayed => queue.delayed,
+        };
+        *stage > current && is_holder && messages > 0
+    }))
 }
 
 /// Formats a page and the cursor of the next one. Returns `None` for an empty last page.

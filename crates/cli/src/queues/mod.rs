@@ -5,6 +5,7 @@ mod bulk;
 mod causes;
 mod configure;
 mod copies;
+mod dead_letter_stage;
 mod delete;
 mod delivery;
 mod failed_jobs;

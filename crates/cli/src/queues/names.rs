@@ -32,7 +32,7 @@ fn format_names(found: &JobNames) -> String {
         "in flight",
         "dead",
         "failed jobs",
-        "succeeded",
+        "done",
         "failed attempts",
         "postponed",
         "run p50",

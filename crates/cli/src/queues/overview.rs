@@ -80,21 +80,13 @@ fn format_stats(stats: Stats) -> String {
     };
     text += &format!(
         "\nnow: ready {}, delayed {}, in flight {}, dead {}, bytes {}",
-        ready,
-        queue.delayed,
-        queue.in_flight,
-        queue.dead.max(queue.buried),
-        queue.bytes
+        ready, queue.delayed, queue.in_flight, queue.dead, queue.bytes
     );
     if let Some(age) = queue.oldest_age_s.filter(|_| ready > 0) {
         text += &format!(", longest wait {}", format_duration(age));
     }
     let workers = format_worker_count(queue.workers, queue.workers_found);
     text += &format!(", workers {workers}, waiting {}", queue.waiting);
-    // The status normally describes a pause, but earlier releases send no status.
-    if queue.status.is_none() && queue.pause_left_s > 0 {
-        text += &format!(", pause left {}", format_duration(queue.pause_left_s));
-    }
     text += "\n";
     if let Some(status) = &queue.status {
         text += &format!("status: {}\n", format_status(status));
@@ -137,7 +129,7 @@ fn format_stats(stats: Stats) -> String {
         let rates = [
             ("sent", rates.sent),
             ("delivered", rates.delivered),
-            ("succeeded", rates.done - deleted_with_error),
+            ("done", rates.done - deleted_with_error),
             ("failed jobs", rates.given_up),
             (
                 "failed attempts",
@@ -171,7 +163,7 @@ fn format_stats(stats: Stats) -> String {
         let totals = [
             ("sent", totals.sent),
             ("delivered", totals.delivered),
-            ("succeeded", totals.succeeded()),
+            ("done", totals.succeeded()),
             ("failed jobs", totals.given_up),
             ("failed attempts", totals.failed_attempts()),
             ("postponed", totals.postponed),

@@ -1,6 +1,6 @@
 //! Queue patterns such as `mail.*`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -58,6 +58,38 @@ pub(super) fn expand_pattern(client: &Client, pattern: &str) -> Result<Vec<Strin
         return Err(no_match(client, prefix));
     }
     Ok(queues.into_iter().map(|queue| queue.name).collect())
+}
+
+/// The queues among the matches of a pattern that hold dead letters of other queues. Such a dead
+/// letter belongs to its source if that matches too, and otherwise to its holder.
+#[derive(Default)]
+pub(super) struct Holders {
+    prefix: String,
+    names: BTreeSet<String>,
+}
+
+impl Holders {
+    pub(super) fn among(prefix: &str, queues: &[QueueSummary]) -> Self {
+        let holders = queues.iter().filter(|queue| queue.held_dead_letters > 0);
+        Self {
+            prefix: prefix.to_owned(),
+            names: holders.map(|queue| queue.name.clone()).collect(),
+        }
+    }
+
+    /// Finds none if `pattern` is a single name.
+    pub(super) fn read(client: &Client, pattern: &str) -> Result<Self, Failure> {
+        match pattern.strip_suffix('*') {
+            Some(prefix) => Ok(Self::among(prefix, &all_queues(client, prefix)?)),
+            None => Ok(Self::default()),
+        }
+    }
+
+    /// Returns the value of the filter `except_sources` for `queue`, or `None` unless it is a
+    /// holder.
+    pub(super) fn except_sources(&self, queue: &str) -> Option<String> {
+        self.names.contains(queue).then(|| self.prefix.clone())
+    }
 }
 
 /// Returns the error for a pattern that matches no queue. If a shard did not respond, the error

@@ -102,7 +102,7 @@ fn resend_failed(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Res
 
 fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Result<(), Failure> {
     let found = read_each(client, &args.queue, Scope::All, |queue| {
-        Originals::find(client, queue, query, None)
+        Originals::find(client, queue, query)
     })?;
     let (mut tally, mut total, mut names) = (Tally::default(), 0, Vec::new());
     for (

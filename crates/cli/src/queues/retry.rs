@@ -4,15 +4,16 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use trellis_api::{fields::parse_id, history::SearchQuery};
+use trellis_api::{bulk, fields::parse_id, history::SearchQuery};
 use trellis_types::{JobId, TubeName, shell_word};
 
 use super::{
     args::{DismissArgs, PeriodArgs, RetryArgs, RetryState, SubsetArgs},
-    bulk::{RETRY, retry_delayed},
+    bulk::{RETRY, count_distinct, retry_delayed},
     failed_jobs::{Plan, Verb},
     job_ids::locate,
     search::read_page,
+    skipped::{Outcome, require_all_named},
 };
 use crate::{
     args::CommonArgs,
@@ -131,11 +132,18 @@ fn act_on_ids(
     let (mut tally, full_keys) = plan.run(confirm)?;
     if confirm.dry_run {
         tally.done += RETRY.affected(&client, queue.as_str(), &others)?.len() as u64;
-    } else if !others.is_empty() {
-        tally.done += RETRY.change(&client, queue.as_str(), &others)?;
+        plan.report(tally, confirm, common);
+        return Ok(());
     }
+    let mut outcome = Outcome::default();
+    if !others.is_empty() {
+        outcome.add(RETRY.change(&client, &queue, &others)?);
+    }
+    tally.done += outcome.done;
     plan.report(tally, confirm, common);
-    full_keys.require_none()
+    outcome.explain(bulk::Verb::Retry, queue.as_str());
+    full_keys.require_none()?;
+    require_all_named(tally.done, failed.len() as u64 + count_distinct(&others))
 }
 
 /// Splits `ids` into failed jobs and other messages. Prints a notice for each message that has
@@ -154,13 +162,11 @@ fn split_failed(
     }
     for id in ids {
         let job = parse_id("id", &id)?;
-        let mut query = SearchQuery {
+        let query = SearchQuery {
             id: Some(job),
             ..SearchQuery::default()
         };
-        let message = read_page(client, queue.as_str(), &mut query)?
-            .messages
-            .pop();
+        let message = read_page(client, queue.as_str(), &query)?.messages.pop();
         let exit = message
             .and_then(|message| message.finished)
             .filter(|exit| exit.moved_to.is_none());

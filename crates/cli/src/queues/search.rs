@@ -15,16 +15,17 @@ use trellis_types::{GroupId, shell_word};
 
 use super::{
     args::{PageArgs, SearchArgs},
+    dead_letter_stage::Stage,
     hints::{mention_other_failures, suggest_names},
     pages::Extent,
-    patterns::{Scope, all_queues},
+    patterns::{Holders, Scope, all_queues},
     tables::{failed_job_table, message_table},
 };
 use crate::{
     args::CommonArgs,
     client::{Client, ClientError, queue_name},
     exit::{Exit, Failure},
-    output::{message_count, notice, print},
+    output::{message_count, print},
 };
 
 /// The most queues without history that the output names.
@@ -116,7 +117,7 @@ pub(super) fn for_each_match(
 ) -> Result<(Coverage, usize), ClientError> {
     let mut without_body = 0;
     loop {
-        let page = read_page(client, queue, &mut query)?;
+        let page = read_page(client, queue, &query)?;
         page.messages.into_iter().for_each(&mut visit);
         without_body += page.without_body;
         query.list.cursor = page.next;
@@ -126,23 +127,13 @@ pub(super) fn for_each_match(
     }
 }
 
-/// Reads one page of search results. If the node runs an older release that refuses the filter
-/// `only_unresolved`, this removes the filter from `query` and tries again.
 pub(super) fn read_page(
     client: &Client,
     queue: &str,
-    query: &mut SearchQuery,
+    query: &SearchQuery,
 ) -> Result<SearchResults, ClientError> {
-    match client.call(&SearchMessages::request(queue_name(queue)?, ()).with_query(query.clone())) {
-        Err(error) if query.only_unresolved && error.field() == Some("unresolved") => {
-            notice(&format!(
-                "{queue}: the node runs an older release, so jobs that were retried are included"
-            ));
-            query.only_unresolved = false;
-            read_page(client, queue, query)
-        }
-        response => Ok(response?.parse()?),
-    }
+    let request = SearchMessages::request(queue_name(queue)?, ()).with_query(query.clone());
+    Ok(client.call(&request)?.parse()?)
 }
 
 /// Searches the queue `name`, or those that match it if it is a pattern.
@@ -240,7 +231,7 @@ fn search_queue(
     let (mut messages, mut examined, mut without_body) = (Vec::new(), 0, 0);
     query.list.limit = extent.page_size();
     loop {
-        let mut page = read_page(client, queue, &mut query)?;
+        let mut page = read_page(client, queue, &query)?;
         messages.append(&mut page.messages);
         examined += page.examined;
         without_body += page.without_body;
@@ -271,41 +262,65 @@ fn search_queues(
         )
     })?;
     let mut queues = all_queues(client, prefix)?;
-    if query.list.state == Some(MessageState::Dead) {
-        queues.retain(|queue| queue.dead + queue.buried > 0);
+    let lists_dead = query.list.state == Some(MessageState::Dead);
+    let mut holders = Holders::default();
+    if lists_dead {
+        holders = Holders::among(prefix, &queues);
+        queues.retain(|queue| queue.dead + queue.buried + queue.held_dead_letters > 0);
     }
-    queues.retain(|queue| queue.name.as_str() >= first);
+    let (first_stage, position) = Stage::split(position);
     queues.sort_by(|one, other| one.name.cmp(&other.name));
     let (mut results, mut live) = (CombinedResults::default(), HashSet::new());
-    for queue in queues {
-        if query.only_unresolved && !Scope::FailedJobs.includes(&queue) {
-            let history = queue
-                .history
-                .unwrap_or_else(|| Coverage::without_history(&queue.name));
-            results.histories.insert(queue.name, history);
+    let stages = queues.iter().flat_map(|queue| {
+        let count = if lists_dead && queue.held_dead_letters > 0 {
+            Stage::ALL.len()
+        } else {
+            1
+        };
+        Stage::ALL
+            .into_iter()
+            .take(count)
+            .map(move |stage| (queue, stage))
+    });
+    let start = (first, first_stage);
+    for (queue, stage) in stages.filter(|(queue, stage)| (queue.name.as_str(), *stage) >= start) {
+        let name = queue.name.clone();
+        if query.only_unresolved && !Scope::FailedJobs.includes(queue) {
+            let history =
+                (queue.history.clone()).unwrap_or_else(|| Coverage::without_history(&name));
+            results.histories.insert(name, history);
             continue;
         }
-        let name = queue.name;
         let Some(rest) = extent.after(results.messages.len()) else {
-            results.next = Some(format!("{name}:"));
+            results.next = Some(format!("{name}:{}", stage.prefix()));
             break;
         };
-        query.list.cursor = (name == first && !position.is_empty()).then(|| position.to_owned());
+        let is_resumed = (name.as_str(), stage) == start;
+        query.list.cursor = if is_resumed { position.clone() } else { None };
+        if lists_dead {
+            query.list.state = Some(stage.state());
+            query.list.filter.except_sources = holders.except_sources(&name);
+        }
         let found = match search_queue(client, &name, query.clone(), rest) {
             // A plain tube disappears when it becomes empty.
             Err(error) if error.has_code(Code::QueueNotFound) => continue,
             found => found?,
         };
         for message in found.messages {
-            // A dead letter is found through both its source queue and its dead-letter queue.
-            if message.finished.is_some() || live.insert(message.id.clone()) {
+            // A search of all states finds a dead letter through both its source queue and its
+            // dead-letter queue.
+            if stage.includes(&message)
+                && (message.finished.is_some() || live.insert(message.id.clone()))
+            {
                 let queue = Some(name.clone());
                 results.messages.push(Message { queue, ..message });
             }
         }
         results.examined += found.examined;
         results.without_body += found.without_body;
-        results.next = found.next.map(|next| format!("{name}:{next}"));
+        results.next = found
+            .next
+            .map(|next| format!("{name}:{}{next}", stage.prefix()));
         results.histories.insert(name, found.history);
         if results.next.is_some() {
             break;

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    io::{self, Read as _},
+    io::{self, Read},
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -14,6 +14,7 @@ use trellis_api::{
     routes::SendMessages,
     send::{NewMessage, NewMessages, SendStatus, SentMessages},
 };
+use trellis_limits::text;
 use trellis_types::{
     TubeName,
     limits::{MESSAGE_BODY_BYTES_MAX, MESSAGES_PER_COMMAND_MAX, SEND_BATCH_BYTES_MAX},
@@ -21,14 +22,13 @@ use trellis_types::{
 
 use super::{
     args::{SendArgs, parse_labels},
-    input::StdinBlocks,
+    input::{INPUT_BYTES_MAX, StdinBlocks},
 };
 use crate::{
     client::{Client, ClientError, Response, queue_name},
-    decode::{decode, decode_from_line},
     exit::{Exit, Failure},
     interrupt::interrupt_flag,
-    output::{check_printed, message_count, notice, print},
+    output::{check_printed, message_count, print},
 };
 
 /// A message body from the input.
@@ -42,18 +42,16 @@ struct Body<'a> {
 
 /// Runs `trellis queues send`.
 pub(crate) fn send(args: &SendArgs) -> Result<(), Failure> {
-    let mut sender = Sender::new(args)?;
+    let sender = Sender::new(args)?;
     if args.lines {
         return sender.send_stream(StdinBlocks::stdin());
     }
-    let mut bytes = args.message.clone().unwrap_or_default().into_bytes();
-    if args.message.is_none() {
-        io::stdin()
-            .lock()
-            .read_to_end(&mut bytes)
-            .map_err(invalid_input)?;
-    }
+    let input: Box<dyn Read> = match &args.message {
+        Some(message) => Box::new(message.as_bytes()),
+        None => Box::new(io::stdin()),
+    };
     if args.raw {
+        let bytes = read_body(input)?;
         return sender.send_one(Body {
             line: 1,
             bytes: &bytes,
@@ -64,8 +62,23 @@ pub(crate) fn send(args: &SendArgs) -> Result<(), Failure> {
         let reason = format!("{}; use --raw to send arbitrary bytes", failure.message);
         Failure::new(failure.exit, reason)
     };
-    let text = decode(&bytes).map_err(invalid_input).map_err(hint)?;
+    let bytes = read_body(text::decoder(input))?;
+    let text = text::to_string(bytes, 1)
+        .map_err(invalid_input)
+        .map_err(hint)?;
     sender.send_one(Body::json(&text, 1).map_err(hint)?)
+}
+
+fn read_body(input: impl Read) -> Result<Vec<u8>, Failure> {
+    text::read_bounded(input, INPUT_BYTES_MAX).map_err(|error| {
+        if error.kind() == io::ErrorKind::FileTooLarge {
+            let reason =
+                format!("the body exceeds the limit of {MESSAGE_BODY_BYTES_MAX} bytes (too_large)");
+            Failure::new(Exit::Failed, reason)
+        } else {
+            invalid_input(error)
+        }
+    })
 }
 
 fn invalid_input(reason: impl fmt::Display) -> Failure {
@@ -142,7 +155,7 @@ struct Sender<'a> {
     args: &'a SendArgs,
     queue: TubeName,
     labels: BTreeMap<String, String>,
-    /// Whether whitespace around JSON is kept, which needs a node that supports `body_base64`.
+    /// Whether whitespace around JSON is kept.
     keeps_whitespace: bool,
 }
 
@@ -153,18 +166,18 @@ impl<'a> Sender<'a> {
             labels: parse_labels(&args.labels)?,
             client: args.common.connect()?,
             queue: queue_name(&args.queue)?,
-            // With an idempotency key, JSON is sent trimmed as in earlier releases, because a
-            // repeated request must be identical whichever release sends or receives it.
+            // With an idempotency key, JSON is sent trimmed as in release 0.8.0, because a repeated
+            // request must be identical whichever release sends it.
             keeps_whitespace: args.raw || args.idempotency_key.is_none(),
         })
     }
 
-    fn send_one(&mut self, body: Body<'_>) -> Result<(), Failure> {
+    fn send_one(&self, body: Body<'_>) -> Result<(), Failure> {
         let response = self.post(&[body.check_size()?])?;
         self.args.common.print(&response, format_ids)
     }
 
-    fn send_stream(&mut self, mut input: StdinBlocks) -> Result<(), Failure> {
+    fn send_stream(&self, mut input: StdinBlocks) -> Result<(), Failure> {
         let stop = interrupt_flag()?;
         let (mut sent, mut first) = (0, 1);
         while !input.has_ended {
@@ -180,7 +193,7 @@ impl<'a> Sender<'a> {
             if stop.load(Ordering::SeqCst) {
                 return Err(unsent(Failure::new(Exit::Temporary, "interrupted")));
             }
-            let text = decode_from_line(&block, first)
+            let text = text::to_string(block, first)
                 .map_err(invalid_input)
                 .map_err(unsent)?;
             let bodies = parse_lines(&text, first).map_err(unsent)?;
@@ -198,7 +211,7 @@ impl<'a> Sender<'a> {
     /// Sends a block in batches. An error states which lines were sent, so that the user can send
     /// the rest.
     fn send_block(
-        &mut self,
+        &self,
         bodies: &[Body<'_>],
         sent_before: usize,
         stop: &AtomicBool,
@@ -243,11 +256,13 @@ impl<'a> Sender<'a> {
                 if !accepted.is_empty() {
                     reason += &format!(", except line {}", accepted.join(", "));
                 }
-                let code = results[first_refused]
-                    .code
-                    .map(Code::name)
-                    .unwrap_or_default();
-                return Err(Failure::new(Exit::Failed, code).context(reason));
+                let refused = &results[first_refused];
+                let code = refused.code.map(Code::name).unwrap_or_default();
+                let cause = match &refused.detail {
+                    Some(detail) => format!("{detail} ({code})"),
+                    None => code,
+                };
+                return Err(Failure::new(Exit::Failed, cause).context(reason));
             }
             rest = later;
         }
@@ -277,25 +292,9 @@ impl<'a> Sender<'a> {
         SendMessages::request(self.queue.clone(), batch)
     }
 
-    fn post(&mut self, bodies: &[Body<'_>]) -> Result<Response<SentMessages>, ClientError> {
+    fn post(&self, bodies: &[Body<'_>]) -> Result<Response<SentMessages>, ClientError> {
         let key = self.args.idempotency_key.as_deref();
-        match self.client.call_with_key(&self.request(bodies), key) {
-            Err(mut error) if error.field() == Some("body_base64") && self.keeps_whitespace => {
-                if self.args.raw {
-                    error.failure = Failure::new(
-                        Exit::Failed,
-                        "the node runs an older release, which does not support --raw",
-                    );
-                    return Err(error);
-                }
-                notice(
-                    "the node runs an older release, which removes whitespace around JSON bodies",
-                );
-                self.keeps_whitespace = false;
-                self.post(bodies)
-            }
-            result => result,
-        }
+        self.client.call_with_key(&self.request(bodies), key)
     }
 }
 

@@ -49,8 +49,7 @@ fn format_series(series: Series, is_plain: bool) -> String {
         step,
         "sent",
         "delivered",
-        // A plain tube cannot tell whether a deleted job has succeeded.
-        if is_plain { "done" } else { "succeeded" },
+        "done",
         "failed jobs",
         "failed attempts",
         "postponed",

@@ -14,7 +14,7 @@ use crate::{
     output::{format_duration, json::format_nested},
     preflight::parse_body,
     sqs_attributes,
-    units::{Limit, age, bytes, history, limit, rate, seconds, size},
+    units::{Limit, age, bytes, history_period, limit, period, rate, seconds, size},
 };
 
 /// The number of retry delays listed before the ellipsis.
@@ -44,14 +44,14 @@ pub struct SettingsArgs {
     #[arg(long, conflicts_with = "dead_letter_queue")]
     no_dead_letter_queue: bool,
     /// What happens to messages that exhaust their retries if there is no dead-letter queue.
-    /// Default: drop, or bury for a tube that already had jobs.
+    /// Default: bury.
     #[arg(long, value_enum, value_name = "END")]
     exhausted: Option<Exhausted>,
     /// Visibility timeout for HTTP workers that do not request their own: seconds, or 5m, 2h.
     /// Default: 30.
     #[arg(long, alias = "visibility-timeout", value_name = "TIME", value_parser = seconds)]
     processing_timeout: Option<u32>,
-    /// Discard messages that wait longer than this: seconds, or 2h, 7d. Default: `unlimited`.
+    /// Discard messages that wait longer than this, such as 2h or 7d. Default: `unlimited`.
     #[arg(long, value_name = "TIME", value_parser = age)]
     retention: Option<Limit<u32>>,
     /// Maximum number of messages, above which sends are refused. Default: `unlimited`.
@@ -95,14 +95,14 @@ pub struct SettingsArgs {
     closed: Option<bool>,
     /// Keep finished messages and every attempt for this long, such as 24h. Default: `off`, which
     /// deletes the history.
-    #[arg(long, value_name = "TIME", value_parser = history)]
+    #[arg(long, value_name = "TIME", value_parser = history_period)]
     history: Option<Limit<u32>>,
     /// Maximum size of the history; failed jobs are deleted last. Default: 1GiB.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     history_bytes: Option<u64>,
-    /// Keep unresolved failed jobs for this long, such as 7d. Default: as long as --history, which
-    /// also resets this setting.
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    /// Keep unresolved failed jobs for this long, such as 7d. Default: as long as --history. A
+    /// shorter --history also shortens this period.
+    #[arg(long, value_name = "TIME", value_parser = period)]
     failed_history: Option<u32>,
     /// Make it a queue for SQS clients: unlimited retries without a delay, and FIFO order if its
     /// name ends with .fifo. A new queue also gets the retention of SQS, 4 days.
@@ -314,10 +314,16 @@ pub(crate) fn retry_summary(settings: &Settings) -> String {
     };
     let (delay, longest) = (u64::from(*retry_delay_s), u64::from(*retry_delay_max_s));
     let retries = max_retries.map(u64::from);
+    let unused_queue = match dead_letter_queue {
+        Some(queue) => format!("; until you set a retry limit, only rejected jobs move to {queue}"),
+        None => String::new(),
+    };
     let delays = match (retries, delay.min(longest)) {
         (Some(0), _) => return format!("when a job fails, {final_action}"),
         (None, 0) => {
-            return "workers decide on retries; Trellis adds no delay and no limit".to_owned();
+            return format!(
+                "workers decide on retries; Trellis adds no delay and no limit{unused_queue}"
+            );
         }
         (_, 0) => "immediately".to_owned(),
         _ => format!("after about {}", format_delays(retries, delay, longest)),
@@ -332,7 +338,7 @@ pub(crate) fn retry_summary(settings: &Settings) -> String {
             "a failed attempt is retried {delays}; after {} failures, {final_action}",
             n + 1
         ),
-        None => format!("a failed attempt is retried {delays}, with no retry limit"),
+        None => format!("a failed attempt is retried {delays}, with no retry limit{unused_queue}"),
     }
 }
 

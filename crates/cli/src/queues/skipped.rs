@@ -1,77 +1,131 @@
-//! Explains why `trellis queues purge` or `move` has skipped a message that was given by ID.
+//! Reports what a bulk action has changed, what it has skipped, and why.
 
-use std::collections::BTreeSet;
+use serde_json::{Value, json};
+use trellis_api::bulk::{Progress, SkipReason, Skipped, Verb};
+use trellis_types::shell_word;
 
-use trellis_api::{Code, Operation as _, messages::Message, routes::ShowMessage};
-use trellis_types::{TubeName, shell_word};
+use crate::{
+    exit::{Exit, Failure},
+    output::{message_count, notice},
+};
 
-use crate::{client::Client, output::notice};
+/// The most IDs that a notice lists.
+const LISTED_IDS_MAX: u64 = 10;
 
-/// What a lookup of one ID has found.
-enum Lookup {
-    Missing,
-    Found(Box<Message>),
-    /// The lookup failed, for example because the token may not read the queue.
-    Unknown,
+/// The combined responses to the requests of one action.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    pub(super) done: u64,
+    skipped: Vec<Skipped>,
 }
 
-/// The IDs of an action, divided by whether their messages existed before it. Afterwards, a message
-/// that the action removed looks like one that never existed.
-pub(super) struct Targets<'a> {
-    client: &'a Client,
-    queue: &'a TubeName,
-    missing: Vec<&'a String>,
-    existing: Vec<&'a String>,
-}
-
-impl<'a> Targets<'a> {
-    pub(super) fn look_up(client: &'a Client, queue: &'a TubeName, ids: &'a [String]) -> Self {
-        let (missing, existing) = BTreeSet::from_iter(ids)
-            .into_iter()
-            .partition(|id| matches!(look_up(client, queue, id), Lookup::Missing));
-        Self {
-            client,
-            queue,
-            missing,
-            existing,
+impl Outcome {
+    pub(super) fn add(&mut self, progress: Progress) {
+        self.done += progress.done;
+        for entry in progress.skipped {
+            entry.add_to(&mut self.skipped);
         }
     }
 
-    /// Prints a reason for each message that is missing, or that is still in the queue.
-    /// `remedy_in_flight` returns the advice for the ID of a message in flight.
-    pub(super) fn explain_skipped(&self, remedy_in_flight: impl Fn(&str) -> String) {
-        let queue = self.queue;
-        for id in &self.missing {
+    /// Adds messages that no request has covered.
+    pub(super) fn skip(&mut self, reason: SkipReason, count: u64) {
+        Skipped::counted(reason, count).add_to(&mut self.skipped);
+    }
+
+    /// Accounts for the rest of the `total` messages that the action was meant for.
+    pub(super) fn complete(&mut self, total: u64) {
+        let rest = total.saturating_sub(self.done + self.skipped());
+        self.skip(SkipReason::Changed, rest);
+    }
+
+    pub(super) fn skipped(&self) -> u64 {
+        self.skipped.iter().map(|entry| entry.count).sum()
+    }
+
+    pub(super) fn has_skipped(&self, reason: SkipReason) -> bool {
+        self.skipped.iter().any(|entry| entry.reason == reason)
+    }
+
+    /// Returns the report of `--json`.
+    pub(super) fn to_json(&self) -> Value {
+        let mut report = json!({ "done": self.done });
+        if !self.skipped.is_empty() {
+            report["skipped"] = self.skipped().into();
+            report["skip_reasons"] = json!(self.skipped);
+        }
+        report
+    }
+
+    /// Prints a notice for each reason. `queue` is the queue or pattern of the command.
+    pub(super) fn explain(&self, verb: Verb, queue: &str) {
+        for entry in &self.skipped {
+            let subject = if entry.ids.len() as u64 == entry.count && entry.count <= LISTED_IDS_MAX
+            {
+                entry.ids.join(", ")
+            } else {
+                message_count(entry.count)
+            };
             notice(&format!(
-                "{id} does not exist in {queue}; `trellis queues show {}` looks in all queues and in history",
-                shell_word(id)
+                "skipping {subject}: {}",
+                explanation(entry, verb, queue)
             ));
         }
-        for id in &self.existing {
-            if let Lookup::Found(message) = look_up(self.client, queue, id) {
-                let is_in_flight = message.lease_ends_in_ms.is_some();
-                let state = if is_in_flight { "is" } else { "was" };
-                let is_held_elsewhere = message
-                    .died
-                    .is_some_and(|died| died.queue == queue.as_str());
-                let remedy = if is_held_elsewhere {
-                    "it belongs to a worker of the dead-letter queue, so name that queue".to_owned()
-                } else {
-                    remedy_in_flight(id)
-                };
-                notice(&format!("{id} {state} in flight; {remedy}"));
-            }
+    }
+
+    /// Fails if the dead letters of a closed or missing queue could not return to it.
+    pub(super) fn require_all_sources(&self) -> Result<(), Failure> {
+        let sources: Vec<_> = self
+            .skipped
+            .iter()
+            .filter_map(|entry| entry.source.as_deref())
+            .collect();
+        if sources.is_empty() {
+            return Ok(());
         }
+        let reason = format!("dead letters could not return to {}", sources.join(", "));
+        Err(Failure::new(Exit::Failed, reason))
     }
 }
 
-fn look_up(client: &Client, queue: &TubeName, id: &str) -> Lookup {
-    let request = ShowMessage::request((queue.clone(), id.to_owned()), ());
-    match client.call_without_hint(&request, None) {
-        Ok(response) => response
-            .parse()
-            .map_or(Lookup::Unknown, |message| Lookup::Found(Box::new(message))),
-        Err(error) if error.has_code(Code::MessageNotFound) => Lookup::Missing,
-        Err(_) => Lookup::Unknown,
+/// Fails unless an action has changed all the `named` jobs that the user gave by ID.
+pub(super) fn require_all_named(done: u64, named: u64) -> Result<(), Failure> {
+    if done >= named {
+        return Ok(());
+    }
+    let reason = format!("skipped {} of the jobs that were named", named - done);
+    Err(Failure::new(Exit::Failed, reason))
+}
+
+/// Returns why messages were skipped, and what the user can do about it.
+fn explanation(entry: &Skipped, verb: Verb, queue: &str) -> String {
+    let source = entry.source.as_deref().unwrap_or_default();
+    match entry.reason {
+        SkipReason::NotFound => {
+            format!("not in {queue}; `trellis queues show ID` looks in all queues and in history")
+        }
+        SkipReason::InFlight if verb == Verb::Delete => {
+            "in flight; add --in-flight to delete running jobs too".to_owned()
+        }
+        SkipReason::InFlight => format!(
+            "in flight; run `trellis queues pause {}`, and try again when the workers have finished",
+            shell_word(queue)
+        ),
+        SkipReason::InFlightElsewhere => {
+            "in flight in the dead-letter queue, so name that queue".to_owned()
+        }
+        SkipReason::Buried => {
+            "buried; `--state dead` moves buried messages, and makes them ready".to_owned()
+        }
+        SkipReason::NotDeadLetter => "only dead letters can return to a source queue".to_owned(),
+        SkipReason::SourceClosed => format!(
+            "the source queue is closed; run `trellis queues set {} --closed=false`",
+            shell_word(source)
+        ),
+        SkipReason::SourceMissing => format!(
+            "the source queue {source} does not exist; create it, or use `trellis queues move`"
+        ),
+        SkipReason::InTarget => "already in the target queue".to_owned(),
+        SkipReason::Changed => "changed in the meantime".to_owned(),
+        SkipReason::Unknown => "not eligible".to_owned(),
     }
 }

@@ -176,10 +176,7 @@ pub(super) fn format_exit(exit: &Exit) -> String {
 
 /// Formats the outcome of a job or an attempt in the words of the counters and the dashboard.
 pub(super) fn format_outcome(outcome: &serde_json::Value) -> String {
-    match value_text(outcome).as_str() {
-        "done" => "succeeded".to_owned(),
-        other => other.replace('_', " "),
-    }
+    value_text(outcome).replace('_', " ")
 }
 
 #[cfg(test)]

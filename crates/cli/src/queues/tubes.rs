@@ -25,7 +25,7 @@ use crate::{
     confirm::ConfirmArgs,
     exit::{Exit, Failure},
     slips::check_tube_name,
-    units::seconds,
+    units::{period, seconds},
 };
 
 /// Subcommands of `trellis tubes` that use the HTTP API. All but `convert` also work on queues.
@@ -116,9 +116,9 @@ pub enum JobsCommand {
     Convert {
         /// Tube name, or a pattern such as 'mail.*' for all existing tubes with that prefix.
         tube: String,
-        /// How long finished jobs are kept: seconds, or 2h, 7d. Default: the current value, or 24h
+        /// How long finished jobs are kept, such as 2h or 7d. Default: the current value, or 24h
         /// and 7d for unresolved failed jobs.
-        #[arg(long, value_name = "TIME", value_parser = seconds)]
+        #[arg(long, value_name = "TIME", value_parser = period)]
         history: Option<u32>,
         #[command(flatten)]
         confirm: ConfirmArgs,

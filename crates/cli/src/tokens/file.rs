@@ -1,12 +1,11 @@
 //! Reads an access file, and removes entries from it.
 
-use std::{
-    fmt::Display, fs::File, io::Read as _, ops::Range, os::unix::fs::FileExt as _, path::Path,
-};
+use std::{fmt::Display, fs::File, io, ops::Range, os::unix::fs::FileExt as _, path::Path};
 
 use rustix::fs::{FlockOperation, flock};
 use serde::Serialize;
 use toml::de::{DeTable, DeValue};
+use trellis_limits::text;
 
 use crate::exit::{Exit, Failure};
 
@@ -33,15 +32,13 @@ pub(super) struct TokenFile<'a> {
 impl<'a> TokenFile<'a> {
     pub(super) fn open(path: &'a Path, is_writable: bool) -> Result<Self, Failure> {
         let opened = File::options().read(true).write(is_writable).open(path);
-        let mut file = opened.map_err(|error| failure(path, Exit::System, error))?;
+        let file = opened.map_err(|error| failure(path, Exit::System, error))?;
         if is_writable {
             // Without the lock, one of two concurrent revocations could be undone.
             flock(&file, FlockOperation::LockExclusive)
                 .map_err(|error| failure(path, Exit::System, error))?;
         }
-        let mut text = String::new();
-        file.read_to_string(&mut text)
-            .map_err(|error| failure(path, Exit::System, error))?;
+        let text = text::read(&file).map_err(|error| failure(path, Exit::System, error))?;
         let entries = parse(&text).map_err(|reason| failure(path, Exit::Usage, reason))?;
         Ok(Self {
             path,
@@ -51,20 +48,30 @@ impl<'a> TokenFile<'a> {
         })
     }
 
-    /// Removes a token. The file is rewritten in place, which keeps its owner and mode, and is
-    /// visible in containers that mount it.
+    /// Removes a token.
     pub(super) fn remove(self, id: &str) -> Result<(), Failure> {
         let text = remove_entry(&self.text, &self.entries, id)
             .map_err(|reason| failure(self.path, Exit::Failed, reason))?;
-        // The new text is padded to the old length, so that the file is valid even if it is read
-        // before the truncation.
-        let padded = text.clone() + &"\n".repeat(self.text.len() - text.len());
-        self.file
-            .write_all_at(padded.as_bytes(), 0)
-            .and_then(|()| self.file.set_len(text.len() as u64))
-            .and_then(|()| self.file.sync_all())
-            .map_err(|error| failure(self.path, Exit::System, error))
+        rewrite(&self.file, &text).map_err(|error| failure(self.path, Exit::System, error))
     }
+}
+
+/// Replaces the contents of an access file, in UTF-8. The file is rewritten in place, which keeps
+/// its owner and mode, and is visible in containers that mount it.
+pub fn rewrite(file: &File, text: &str) -> io::Result<()> {
+    if text.len() > text::FILE_BYTES_MAX {
+        return Err(io::Error::other(format!(
+            "it would exceed the limit of {} bytes",
+            text::FILE_BYTES_MAX
+        )));
+    }
+    // The new text is padded to the old length, so that the file is valid even if it is read before
+    // the truncation.
+    let padding = file.metadata()?.len().saturating_sub(text.len() as u64);
+    let padded = text.to_owned() + &"\n".repeat(padding as usize);
+    file.write_all_at(padded.as_bytes(), 0)?;
+    file.set_len(text.len() as u64)?;
+    file.sync_all()
 }
 
 fn failure(path: &Path, exit: Exit, reason: impl Display) -> Failure {

@@ -2,6 +2,8 @@
 
 mod file;
 
+pub use file::rewrite as rewrite_file;
+
 use std::path::Path;
 
 use serde_json::json;
@@ -48,12 +50,11 @@ pub fn list(file: Option<&Path>, common: &CommonArgs) -> Result<(), Failure> {
     let Some(path) = file else {
         let response = common.connect()?.call(&ListTokens::request((), ()))?;
         return common.print(&response, |list| {
-            table(list.tokens.iter().map(|token| {
-                // An older server reports only the lifetime.
-                let lifetime = token.days.map(|days| format!("{days}d after creation"));
-                let expiry = token.until.clone().or(lifetime);
-                row(&token.id, &token.name, &token.rights, expiry)
-            }))
+            table(
+                list.tokens
+                    .iter()
+                    .map(|token| row(&token.id, &token.name, &token.rights, token.until.clone())),
+            )
         });
     };
     let entries = TokenFile::open(path, false)?.entries;

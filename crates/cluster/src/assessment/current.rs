@@ -1,18 +1,17 @@
 //! The assessment that a node currently holds. The leader renews it with every round of reports.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tracing::{info, warn};
 use trellis_api::assessment::{Assessment, VoterVerdict};
 use trellis_consensus::{Consensus, time};
-use trellis_types::NodeId;
 
 use super::{
     evidence::{self, Trial},
     self_check::own_warnings,
 };
-use crate::{ClusterContext, slow::delay::LogSample, timeouts::STATUS_REPORT_AGE_MAX};
+use crate::{ClusterContext, timeouts::STATUS_REPORT_AGE_MAX};
 
 /// Returns the latest assessment. It is unknown if it is old, or if this node has no leader.
 pub(crate) fn get(context: &ClusterContext) -> Assessment {
@@ -56,26 +55,9 @@ pub(crate) fn renew(context: &ClusterContext, consensus: &Consensus) {
     );
 }
 
-/// Handles the assessment in the leader's reply to a report. An earlier release sends none.
-pub(crate) fn on_report_reply(context: &ClusterContext, leader: NodeId, encoded: &[u8]) {
-    let state = &context.assessment;
-    state
-        .has_older_leader
-        .store(encoded.is_empty(), Ordering::Relaxed);
-    if !encoded.is_empty() {
-        adopt(context, decode(context, encoded));
-    } else if let Some(consensus) = context.consensus.get() {
-        let committed = context.member_table.durable_progress(leader).flushed;
-        let sample = LogSample {
-            at: time::now(),
-            last: committed,
-            committed,
-            committed_bytes: 0,
-            commands: 0,
-        };
-        state.older_leader_history.lock().record(sample);
-        renew(context, consensus);
-    }
+/// Handles the assessment in the leader's reply to a report.
+pub(crate) fn on_report_reply(context: &ClusterContext, encoded: &[u8]) {
+    adopt(context, decode(context, encoded));
 }
 
 /// Stores an assessment, and logs the warnings that have appeared or ended.

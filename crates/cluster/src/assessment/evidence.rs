@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     ClusterContext,
-    health::{contact::Contacts, member_table::MemberReport, stall::STALL_TIMEOUT},
+    health::{contact::Contacts, stall::STALL_TIMEOUT},
     timeouts::STATUS_REPORT_AGE_MAX,
 };
 
@@ -36,11 +36,11 @@ struct Collector<'a> {
     metrics: RaftMetrics,
     contacts: Contacts,
     trial: &'a Trial,
-    /// The fresh self-checks. An entry is `None` for a member of an earlier release.
-    self_checks: BTreeMap<NodeId, Option<SelfCheck>>,
+    /// The fresh self-checks.
+    self_checks: BTreeMap<NodeId, SelfCheck>,
 }
 
-/// Assesses the cluster. This node must be the leader, or follow a leader of an earlier release.
+/// Assesses the cluster. This node must be the leader.
 pub(super) fn assess(context: &ClusterContext, consensus: &Consensus, trial: &Trial) -> Assessment {
     let membership = consensus.membership();
     let collector = Collector {
@@ -64,10 +64,7 @@ pub(super) fn assess(context: &ClusterContext, consensus: &Consensus, trial: &Tr
     }
 }
 
-fn fresh_self_checks(
-    context: &ClusterContext,
-    trial: &Trial,
-) -> BTreeMap<NodeId, Option<SelfCheck>> {
+fn fresh_self_checks(context: &ClusterContext, trial: &Trial) -> BTreeMap<NodeId, SelfCheck> {
     let mut reported = context.assessment.self_checks.lock();
     reported.retain(|_, (_, received_at)| time::since(*received_at) <= STATUS_REPORT_AGE_MAX);
     let reported = reported
@@ -76,7 +73,7 @@ fn fresh_self_checks(
     let mut checks: BTreeMap<_, _> = reported.collect();
     for (node, check) in &trial.self_checks {
         if let Ok(check) = check {
-            checks.insert(*node, Some(check.clone()));
+            checks.insert(*node, check.clone());
         }
     }
     checks
@@ -96,12 +93,8 @@ pub(super) fn synced_index(
 }
 
 impl Collector<'_> {
-    fn leads(&self) -> bool {
-        self.metrics.role.leader_term().is_some()
-    }
-
     fn self_check(&self, node: NodeId) -> Option<&SelfCheck> {
-        self.self_checks.get(&node)?.as_ref()
+        self.self_checks.get(&node)
     }
 
     fn evidence(&self, member: &Member) -> Evidence {
@@ -114,17 +107,14 @@ impl Collector<'_> {
         Evidence {
             name: member.name.clone(),
             condition: self.condition(member.id),
-            connections,
+            connections: connections.unwrap_or_default(),
         }
     }
 
     fn condition(&self, node: NodeId) -> Condition {
         let context = self.context;
         let report = context.member_table.get(node);
-        if report
-            .as_ref()
-            .is_some_and(|(report, _)| report.quarantined)
-        {
+        if report.is_some_and(|(report, _)| report.quarantined) {
             return Condition::Lost("is quarantined".to_owned());
         }
         let contact = self.contacts.with(node);
@@ -132,12 +122,10 @@ impl Collector<'_> {
             let cause = contact.why_absent().unwrap_or("no recent contact");
             return Condition::Lost(format!("is absent ({cause})"));
         }
-        let report = report.filter(|(_, age)| *age <= STATUS_REPORT_AGE_MAX);
-        let own_account = match self.self_check(node) {
-            Some(check) => check.impairment.clone(),
-            None => self.inferred_impairment(node, report.as_ref().map(|(report, _)| report)),
-        };
-        let observed = self.observed_impairment(node, report.as_ref());
+        let own_account = self
+            .self_check(node)
+            .and_then(|check| check.impairment.clone());
+        let observed = self.observed_impairment(node);
         // A drain is no fault, so it must not hide one.
         let is_draining = own_account.as_deref() == Some(DRAINING);
         let own_fault = if is_draining { None } else { own_account };
@@ -158,24 +146,14 @@ impl Collector<'_> {
         if is_draining {
             return Condition::Draining;
         }
-        // A follower receives the rows of the other members, but not their self-checks.
-        let has_reported = if self.leads() {
-            self.self_checks.contains_key(&node)
-        } else {
-            report.is_some()
-        };
-        if !has_reported {
+        if self.self_check(node).is_none() {
             return Condition::Unknown("has not reported recently".to_owned());
         }
         Condition::Healthy
     }
 
     /// Returns what this node has observed that keeps `node` from storing entries in time.
-    fn observed_impairment(
-        &self,
-        node: NodeId,
-        report: Option<&(MemberReport, Duration)>,
-    ) -> Option<String> {
+    fn observed_impairment(&self, node: NodeId) -> Option<String> {
         let context = self.context;
         if let Some(evidence) = context.slow_reason(node) {
             return Some(format!("is slow ({evidence})"));
@@ -187,7 +165,7 @@ impl Collector<'_> {
             return Some("is low on disk space".to_owned());
         }
         if self
-            .sync_delay(node, report)
+            .sync_delay(node)
             .is_none_or(|delay| delay > STALL_TIMEOUT)
         {
             return Some("has not stored the latest entries".to_owned());
@@ -195,30 +173,10 @@ impl Collector<'_> {
         None
     }
 
-    /// Stands in for the self-check that an earlier release does not send or pass on.
-    fn inferred_impairment(&self, node: NodeId, report: Option<&MemberReport>) -> Option<String> {
-        let probes = self.context.assessment.probes.lock();
-        if probes.get(&node).is_some_and(|probe| probe.is_draining) {
-            return Some(DRAINING.to_owned());
-        }
-        report?
-            .cannot_lead
-            .then(|| "reports that it is unfit to lead".to_owned())
-    }
-
     /// Returns for how long `node` has lacked an entry. `None` means too long to tell.
-    fn sync_delay(
-        &self,
-        node: NodeId,
-        report: Option<&(MemberReport, Duration)>,
-    ) -> Option<Duration> {
+    fn sync_delay(&self, node: NodeId) -> Option<Duration> {
         let context = self.context;
         let now = time::now();
-        if !self.leads() {
-            let (report, age) = report?;
-            let history = context.assessment.older_leader_history.lock();
-            return history.commit_age(report.durable.flushed, now.checked_sub(*age)?);
-        }
         let synced = synced_index(context, self.consensus, &self.metrics, node)?;
         if synced < self.trial.index {
             return None;

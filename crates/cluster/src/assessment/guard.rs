@@ -1,10 +1,9 @@
 //! An assessment from new evidence, for a caller that is about to stop a node.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 use futures::future::{join, join_all};
 use tokio::time::{sleep, timeout};
-use tonic::Code;
 use trellis_api::assessment::Assessment;
 use trellis_consensus::{Consensus, Member};
 use trellis_queue::LeaderCommand;
@@ -46,14 +45,11 @@ pub(crate) async fn assess(context: &ClusterContext) -> Assessment {
     );
     match call.await {
         Ok(reply) => current::decode(context, &reply.assessment),
-        Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => {
-            assess_here(context).await
-        }
         Err(_) => current::unknown(context, "the leader does not respond"),
     }
 }
 
-/// Collects the evidence on this node, if it is the one that makes assessments.
+/// Collects the evidence on this node, if it is the leader.
 pub(crate) async fn assess_here(context: &ClusterContext) -> Assessment {
     let assessment = timeout(ASSESSMENT_TIMEOUT, try_voters(context)).await;
     match assessment {
@@ -66,12 +62,12 @@ pub(crate) async fn assess_here(context: &ClusterContext) -> Assessment {
     }
 }
 
-/// Returns `None` unless this node is responsible for assessments throughout.
+/// Returns `None` unless this node leads throughout.
 async fn try_voters(context: &ClusterContext) -> Option<Assessment> {
     let _turn = context.assessment.guard_turn.lock().await;
     let consensus = context.consensus.get()?;
     let leader = context.active_leader()?;
-    if leader != context.id() && !context.assessment.has_older_leader.load(Ordering::Relaxed) {
+    if leader != context.id() {
         return None;
     }
     wait_for_liveness(context, consensus).await;
@@ -97,7 +93,7 @@ async fn try_voters(context: &ClusterContext) -> Option<Assessment> {
     }
     let trial = Trial {
         index,
-        self_checks: answers.into_iter().flatten().collect(),
+        self_checks: answers.into_iter().collect(),
     };
     let assessment = evidence::assess(context, consensus, &trial);
     current::adopt(context, assessment.clone());
@@ -157,12 +153,12 @@ async fn replicate_entry(
     index
 }
 
-/// Has `member` repeat its self-check. Returns `None` if it runs a release that has none.
+/// Has `member` repeat its self-check.
 async fn inspect(
     context: &ClusterContext,
     member: &Member,
     voters: &[NodeId],
-) -> Option<(NodeId, Result<pb::SelfCheck, String>)> {
+) -> (NodeId, Result<pb::SelfCheck, String>) {
     let answer = if member.id == context.id() {
         let check = timeout(TRIAL_TIMEOUT, self_check::repeat(context, voters)).await;
         check.map_err(|_| CallError::TimedOut)
@@ -179,10 +175,5 @@ async fn inspect(
         );
         call.await
     };
-    let answer = match answer {
-        Ok(check) => Ok(check),
-        Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => return None,
-        Err(error) => Err(error.to_string()),
-    };
-    Some((member.id, answer))
+    (member.id, answer.map_err(|error| error.to_string()))
 }

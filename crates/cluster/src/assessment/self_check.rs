@@ -119,7 +119,7 @@ pub(crate) async fn probe_periodically(context: Arc<ClusterContext>) {
             return false;
         }
         probes.get(&node).is_none_or(|probe| {
-            let interval = if probe.error.is_some() || probe.is_draining {
+            let interval = if probe.error.is_some() {
                 PROBE_TIMEOUT
             } else {
                 PROBE_INTERVAL
@@ -171,19 +171,11 @@ async fn probe(context: &ClusterContext, member: &Member) {
         Ok(_) => Some(format!("another node responds at {}", member.address)),
         Err(error) => Some(error.to_string()),
     };
-    let is_draining = reply.is_ok_and(|reply| reply.draining);
     let mut probes = context.assessment.probes.lock();
     if probes
         .get(&member.id)
         .is_none_or(|latest| latest.started_at <= started_at)
     {
-        probes.insert(
-            member.id,
-            ConnectionProbe {
-                started_at,
-                error,
-                is_draining,
-            },
-        );
+        probes.insert(member.id, ConnectionProbe { started_at, error });
     }
 }

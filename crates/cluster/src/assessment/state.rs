@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::AtomicBool},
+    sync::Arc,
     time::Instant,
 };
 
@@ -13,7 +13,6 @@ use trellis_rpc::pb::SelfCheck;
 use trellis_types::NodeId;
 
 use super::differences::Differences;
-use crate::slow::delay::LogHistory;
 
 /// A part of a node that can find what would break the next start or repair.
 pub trait Inspector: Send + Sync + 'static {
@@ -36,22 +35,16 @@ pub trait Inspector: Send + Sync + 'static {
 pub(super) struct ConnectionProbe {
     pub(super) started_at: Instant,
     pub(super) error: Option<String>,
-    /// Whether the voter responded that it is draining. An earlier release shows that only here.
-    pub(super) is_draining: bool,
 }
 
 #[derive(Default)]
 pub(crate) struct AssessmentState {
     pub(crate) inspectors: Mutex<Vec<Arc<dyn Inspector>>>,
     pub(super) probes: Mutex<BTreeMap<NodeId, ConnectionProbe>>,
-    /// The latest self-check of each member and its arrival. It is `None` for an earlier release.
-    pub(super) self_checks: Mutex<BTreeMap<NodeId, (Option<SelfCheck>, Instant)>>,
+    /// The latest self-check of each member and its arrival.
+    pub(super) self_checks: Mutex<BTreeMap<NodeId, (SelfCheck, Instant)>>,
     /// The latest assessment that this node has made or received, and when.
     pub(super) latest: Mutex<Option<(Assessment, Instant)>>,
-    /// Whether the leader runs a release that makes no assessments, so that this node must.
-    pub(super) has_older_leader: AtomicBool,
-    /// The commit indexes that such a leader has reported.
-    pub(super) older_leader_history: Mutex<LogHistory>,
     pub(super) differences: Mutex<Differences>,
     /// The kind and the node of each current warning that has been logged.
     pub(super) logged: Mutex<BTreeSet<(String, String)>>,
@@ -69,11 +62,13 @@ impl AssessmentState {
     }
 
     pub(crate) fn record_self_check(&self, node: NodeId, check: Option<SelfCheck>) {
-        self.self_checks.lock().insert(node, (check, time::now()));
+        if let Some(check) = check {
+            self.self_checks.lock().insert(node, (check, time::now()));
+        }
     }
 
     pub(super) fn has_reported_impairment(&self, node: NodeId) -> bool {
         let checks = self.self_checks.lock();
-        matches!(checks.get(&node), Some((Some(check), _)) if check.impairment.is_some())
+        matches!(checks.get(&node), Some((check, _)) if check.impairment.is_some())
     }
 }

@@ -29,9 +29,8 @@ pub(super) enum Condition {
 pub(super) struct Evidence {
     pub(super) name: String,
     pub(super) condition: Condition,
-    /// The results of its recent attempts to connect to other voters. `None` if an earlier release
-    /// keeps them from being reported.
-    pub(super) connections: Option<BTreeMap<NodeId, Result<(), String>>>,
+    /// The results of its recent attempts to connect to other voters.
+    pub(super) connections: BTreeMap<NodeId, Result<(), String>>,
 }
 
 type Voters = BTreeMap<NodeId, Evidence>;
@@ -87,14 +86,9 @@ pub(super) fn decide(
             ..Assessment::default()
         };
     }
-    let unreported = names_where(&voters, |voter| {
-        voter.condition == Condition::Healthy && voter.connections.is_none()
-    });
     Assessment {
         failure_tolerance: u32::try_from(tolerance).ok(),
-        note: (!unreported.is_empty()).then(|| {
-            format!("some nodes run an earlier release, so the connections and files of {unreported} are not checked")
-        }),
+        note: None,
         voters: verdicts,
         warnings: Vec::new(),
     }
@@ -192,7 +186,7 @@ fn least_connected(voters: &Voters, leader: Option<NodeId>) -> Option<(NodeId, C
 fn connection_gap(voters: &Voters, from: NodeId, to: NodeId) -> Option<Condition> {
     let source = voters.get(&from)?;
     let target = &voters.get(&to)?.name;
-    match source.connections.as_ref()?.get(&to) {
+    match source.connections.get(&to) {
         Some(Ok(())) => None,
         Some(Err(error)) => Some(Condition::Impaired(format!(
             "lacks a connection ({} cannot connect to {target}: {error})",
@@ -225,7 +219,7 @@ mod tests {
             let mut evidence = Evidence {
                 name: node.0.to_string(),
                 condition: Condition::Healthy,
-                connections: Some(ids().map(|other| (other, Ok(()))).collect()),
+                connections: ids().map(|other| (other, Ok(()))).collect(),
             };
             change(node.0, &mut evidence);
             (node, evidence)
@@ -280,7 +274,7 @@ mod tests {
         let isolated = outcome(3, |node, evidence| {
             if node == 3 {
                 evidence.condition = Condition::Draining;
-                evidence.connections = Some([(NodeId(2), Err(String::new()))].into());
+                evidence.connections = [(NodeId(2), Err(String::new()))].into();
             }
         });
         assert_eq!(isolated, (Some(0), "3".to_owned()));
@@ -317,7 +311,7 @@ mod tests {
             outcome(3, |node, evidence| {
                 let own = failures.iter().filter(|(from, _)| *from == node);
                 let results = own.map(|(_, to)| (NodeId(*to), Err(String::new())));
-                evidence.connections.get_or_insert_default().extend(results);
+                evidence.connections.extend(results);
             })
         };
         assert_eq!(with_failures(&[(2, 3)]), (Some(0), "23".to_owned()));
@@ -329,12 +323,8 @@ mod tests {
     }
 
     #[test]
-    fn untested_connections_are_unknown_unless_an_earlier_release_is_the_cause() {
-        let untested = outcome(3, |_, evidence| {
-            evidence.connections = Some(BTreeMap::new())
-        });
+    fn untested_connections_are_unknown() {
+        let untested = outcome(3, |_, evidence| evidence.connections.clear());
         assert_eq!(untested, (None, String::new()));
-        let unreported = outcome(3, |_, evidence| evidence.connections = None);
-        assert_eq!(unreported, (Some(1), "123".to_owned()));
     }
 }

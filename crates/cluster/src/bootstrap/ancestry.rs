@@ -39,8 +39,7 @@ impl Ancestry {
 
     /// Returns `None` if the sender is not bound to a cluster.
     pub(super) fn from_reply(reply: &pb::HelloReply) -> Option<Self> {
-        // Releases before 0.6.0 send only the latest ancestor.
-        let ancestors = reply.ancestors.iter().chain(&reply.replaced_cluster);
+        let ancestors = reply.ancestors.iter();
         Some(Self {
             node: reply.from,
             boot_id: reply.boot_id,

@@ -32,6 +32,7 @@ use crate::{
     lifecycle::Stage,
     peer_client::{self, CallError, describe_rpc_error},
     startup::{
+        hello::check_version,
         missing,
         requests::{Backoff, REQUEST_TIMEOUT, send_hello},
     },
@@ -41,7 +42,7 @@ use crate::{
 /// The members of a new cluster, all of which are bound to it.
 pub(crate) struct InitialCluster {
     pub(crate) members: Vec<Member>,
-    /// The highest feature level that all members support, or 0 if one did not report its level.
+    /// The highest feature level that all members support.
     pub(crate) level: u32,
 }
 
@@ -50,16 +51,20 @@ pub(crate) struct InitialCluster {
 ///
 /// When the node joins an existing cluster, `extra_addresses` receives the addresses of the members
 /// that responded.
+///
+/// # Errors
+///
+/// Fails if a peer runs too old a release. The node has then not joined that peer's cluster.
 pub(crate) async fn bootstrap_or_join(
     context: &Arc<ClusterContext>,
     extra_addresses: &mut Vec<String>,
-) -> Option<InitialCluster> {
+) -> Result<Option<InitialCluster>, HelloError> {
     let mut backoff = Backoff::new();
     if context.bootstrap.is_alone() && context.cluster().is_none() {
         missing::listen_for_cluster(context).await;
     }
     loop {
-        let outcome = match discover(context).await {
+        let outcome = match discover(context).await? {
             BootstrapStep::Initialize(bound) => {
                 bind_initial_members(context, bound).await.map(Some)
             }
@@ -73,7 +78,7 @@ pub(crate) async fn bootstrap_or_join(
             BootstrapStep::Wait(reason) => Err(reason),
         };
         match outcome {
-            Ok(initial_cluster) => return initial_cluster,
+            Ok(initial_cluster) => return Ok(initial_cluster),
             Err(reason) => context.set_stage(Stage::Bootstrapping(reason)),
         }
         backoff.wait(context).await;
@@ -81,7 +86,7 @@ pub(crate) async fn bootstrap_or_join(
 }
 
 /// Sends a hello to every configured or inviting address, and decides on the next step.
-async fn discover(context: &ClusterContext) -> BootstrapStep {
+async fn discover(context: &ClusterContext) -> Result<BootstrapStep, HelloError> {
     let mut config = context.bootstrap.clone();
     config
         .join
@@ -92,11 +97,12 @@ async fn discover(context: &ClusterContext) -> BootstrapStep {
         (address, responses)
     });
     let responses: BTreeMap<_, _> = join_all(calls).await.into_iter().collect();
-    config.next_step(&DiscoveryRound {
+    responses.values().flatten().try_for_each(check_version)?;
+    Ok(config.next_step(&DiscoveryRound {
         bound_cluster: context.cluster(),
         responses,
         expected_elsewhere: context.faults.expected_elsewhere.get().cloned(),
-    })
+    }))
 }
 
 /// Asks to join if the cluster exists without this node, which is already running Raft and waiting
@@ -105,7 +111,7 @@ async fn discover(context: &ClusterContext) -> BootstrapStep {
 /// This can happen after a restore. The empty nodes are a majority of the initial members, so they
 /// can pass the handshake while the restored node is unreachable.
 pub(crate) async fn join_if_cluster_exists(context: &Arc<ClusterContext>) {
-    if let BootstrapStep::Join { cluster, via } = discover(context).await
+    if let Ok(BootstrapStep::Join { cluster, via }) = discover(context).await
         && let Err(reason) = join(context, cluster, &via).await
     {
         info!(%cluster, why = reason, "cannot join the cluster yet");

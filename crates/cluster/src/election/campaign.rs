@@ -22,9 +22,6 @@ pub(crate) enum Fitness {
     Resigned,
     /// The voter's disk has stalled, is low on space or holds damaged data.
     DiskFault,
-    /// The voter runs a release before 0.5.0, and reports that it is unfit without giving a reason.
-    /// Such a voter campaigns only after some seconds without a leader.
-    LegacyUnfit,
     /// The leader has judged the voter to be slow, but the voter may have recovered since.
     Slow,
     Draining,
@@ -86,8 +83,7 @@ pub(crate) enum Decision {
     /// Campaign at once, and override the leader's lease.
     Replace,
     /// Campaign at once, although this node cannot win, in order to end the leader's term. The
-    /// voters that could win are not campaigning yet: they have not heard that the leader has left,
-    /// or they run an older release that delays their campaign ([`Fitness::LegacyUnfit`]).
+    /// voters that could win are not campaigning yet: they have not heard that the leader has left.
     Depose,
     /// Campaign with a pre-vote, which cannot disturb a leader.
     Campaign,
@@ -127,13 +123,10 @@ impl Voter<'_> {
     fn decide_replacement(&self, answers: &BTreeMap<NodeId, Answer>) -> Decision {
         let mut agreeing = answers.clone();
         agreeing.retain(|_, answer| answer.leader != LeaderOpinion::Present);
-        let campaigns_at_once = |answer: &Answer| {
-            answer.leader == LeaderOpinion::Left && answer.fitness != Fitness::LegacyUnfit
-        };
         let candidates = rank_candidates(self.membership, &agreeing);
         let best = candidates
             .iter()
-            .find(|id| campaigns_at_once(&agreeing[*id]));
+            .find(|id| agreeing[*id].leader == LeaderOpinion::Left);
         match best {
             Some(best) if *best == self.id => Decision::Replace,
             Some(best) => Decision::WaitForCandidate(*best),
@@ -176,11 +169,8 @@ impl Voter<'_> {
         let turn = self.settings.election_max * 2 + ELECTION_TIME;
         match self.fitness {
             Fitness::Fit => true,
-            Fitness::Draining | Fitness::Slow | Fitness::LegacyUnfit | Fitness::DiskFault => {
-                self.silence > turn
-            }
-            // Wait longest, so that any other node can win first. That includes a slow node running
-            // release 0.4.0, which campaigns only after `turn * 2`.
+            Fitness::Draining | Fitness::Slow | Fitness::DiskFault => self.silence > turn,
+            // Wait longest, so that any other node can win first.
             Fitness::Resigned => self.silence > turn * 2 + ELECTION_TIME,
             Fitness::Quarantined => false,
         }

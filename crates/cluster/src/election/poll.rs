@@ -106,7 +106,6 @@ pub(crate) async fn answer_poll(
         is_leader_only_silent: opinion == LeaderOpinion::Silent,
         term: consensus.metrics().term,
         last_log: consensus.last_log().map(Into::into),
-        cannot_lead: fitness != Fitness::Fit,
         unfitness: encode_fitness(fitness).into(),
     })
 }
@@ -128,7 +127,7 @@ async fn opinion_of(context: &ClusterContext, leader: &Member, term: u64) -> Lea
 
 fn encode_fitness(fitness: Fitness) -> Unfitness {
     match fitness {
-        Fitness::Fit | Fitness::LegacyUnfit => Unfitness::Unspecified,
+        Fitness::Fit => Unfitness::Unspecified,
         Fitness::Draining => Unfitness::Draining,
         Fitness::Slow => Unfitness::Slow,
         Fitness::DiskFault => Unfitness::DiskFault,
@@ -139,7 +138,6 @@ fn encode_fitness(fitness: Fitness) -> Unfitness {
 
 fn decode_fitness(reply: &pb::GoneReply) -> Fitness {
     match reply.unfitness() {
-        Unfitness::Unspecified if reply.cannot_lead => Fitness::LegacyUnfit,
         Unfitness::Unspecified => Fitness::Fit,
         Unfitness::Draining => Fitness::Draining,
         Unfitness::Slow => Fitness::Slow,

@@ -138,7 +138,10 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
         ok: open,
         found: match data_plane {
             Some(_) if open => "open".to_owned(),
-            Some(data_plane) => data_plane.closed_reason(),
+            Some(data_plane) => match context.faults.level_obstacles.lock().clone() {
+                Some(obstacles) => format!("the feature level must rise first, but {obstacles}"),
+                None => data_plane.closed_reason(),
+            },
             None => "closed: the node is starting".to_owned(),
         },
     });

@@ -106,7 +106,7 @@ fn targets(context: &ClusterContext) -> BTreeMap<Target, Duration> {
         let is_silent = !contact.has_reported_within(MISSING_REPORT_AGE);
         if is_silent && is_participating {
             targets.insert(Target::Member(node), SILENT_INTERVAL);
-        } else if is_silent || !contact.serves() || !context.member_table.has_wall_clock(node) {
+        } else if is_silent || !contact.serves() {
             targets.insert(Target::Member(node), RELAXED_INTERVAL);
         }
     }

@@ -44,8 +44,8 @@ pub(crate) struct MemberReport {
     pub peer_tls: String,
     /// Why the member has fallen back to plaintext with a peer. Empty if it has not.
     pub tls_error: String,
-    /// The member's wall clock at the time of the report, in milliseconds since 1970. `None` if the
-    /// member or the leader runs a release before 0.6.0.
+    /// The member's wall clock at the time of the report, in milliseconds since 1970. `None` while
+    /// the member is starting.
     pub wall_ms: Option<u64>,
 }
 
@@ -102,14 +102,6 @@ impl MemberTable {
         let rows = self.rows.lock();
         rows.get(&node)
             .map(|(_, reported_at)| time::since(*reported_at))
-    }
-
-    /// Whether the reports of `node` have its wall clock. They lack it if that node or the leader
-    /// runs a release before 0.6.0.
-    pub(super) fn has_wall_clock(&self, node: NodeId) -> bool {
-        let rows = self.rows.lock();
-        rows.get(&node)
-            .is_some_and(|(report, _)| report.wall_ms.is_some())
     }
 
     pub(super) fn greeting(&self, node: NodeId) -> Option<Greeting> {

@@ -217,7 +217,7 @@ async fn send_report(context: &Arc<ClusterContext>, leader: NodeId, report: pb::
             .map(|failure| (NodeId(failure.node), failure.reason))
             .collect(),
     );
-    current::on_report_reply(context, leader, &reply.assessment);
+    current::on_report_reply(context, &reply.assessment);
     track_supported_level(context);
     let age = Duration::from_millis(reply.supported_for_ms);
     context.upgrade.on_leader_report(reply.supported_level, age);

@@ -59,8 +59,7 @@ impl CapacityLimits {
             .iter()
             .any(|report| reported_jobs_max(report).is_none())
         {
-            // A member that has not reported, or runs an older version, may have less memory, so
-            // the limit must not rise.
+            // A member that has not reported may have less memory, so the limit must not rise.
             jobs = jobs.min(self.jobs);
         }
         let disk = |report: &Option<MemberReport>| {

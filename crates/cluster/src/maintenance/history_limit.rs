@@ -1,8 +1,8 @@
 //! The leader's maintenance of message history (ADR 0019).
 //!
-//! The leader limits history to the disk space that jobs do not need. From feature level 3, if a
-//! managed queue exists, it also records the cluster ID in the state machine, which marks a gap in
-//! the history when a restore or recovery has changed that ID.
+//! The leader limits history to the disk space that jobs do not need. If a managed queue exists, it
+//! also records the cluster ID in the state machine, which marks a gap in the history when a
+//! restore or recovery has changed that ID.
 
 use std::{
     collections::BTreeMap,
@@ -53,8 +53,8 @@ impl HistoryLimiter {
                 .filter(|_| is_new_cluster)
                 .map(Setting::HistoryClusterId),
         );
-        // Set no limit before there is any history, because the cluster may still be below feature
-        // level 3.
+        // Set no limit before there is any history, so that a cluster without it logs no changes of
+        // the limit.
         if history_bytes > 0 || current_limit.is_some() {
             // One command deletes a limited number of segments, so an unchanged limit is proposed
             // again while history exceeds it.

@@ -29,8 +29,6 @@ pub struct RebuildSource {
     /// The clusters from which restores and recoveries have led to this node's cluster.
     pub ancestors: Vec<ClusterId>,
     pub membership: Membership,
-    /// False for an earlier release, which cannot scrub.
-    pub can_scrub: bool,
     /// Why the node's data is unusable.
     pub problem: Option<String>,
 }
@@ -80,16 +78,18 @@ async fn scrub_at(peers: &Peers, address: &str, waited: Duration) -> Result<Rebu
                 });
             }
         };
-        if reply.scrub.as_ref().is_none_or(|scrub| !scrub.is_pending) {
-            let ancestors = reply.ancestors.iter().chain(&reply.replaced_cluster);
+        let Some(scrub) = reply.scrub else {
+            return Err(format!("{address} does not verify its data"));
+        };
+        if !scrub.is_pending {
+            let ancestors = reply.ancestors.iter();
             return Ok(RebuildSource {
                 name: reply.name,
                 node: NodeId(reply.from),
                 cluster: reply.cluster.as_deref().and_then(decode_cluster_id),
                 ancestors: ancestors.filter_map(|id| decode_cluster_id(id)).collect(),
                 membership: reply.membership.map(Membership::from).unwrap_or_default(),
-                can_scrub: reply.scrub.is_some(),
-                problem: reply.scrub.and_then(|scrub| scrub.problem),
+                problem: scrub.problem,
             });
         }
         tokio::time::sleep(POLL_INTERVAL).await;

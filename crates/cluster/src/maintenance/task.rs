@@ -21,7 +21,7 @@ use std::{
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Position, blocking, time};
-use trellis_queue::{Feature, LeaderCommand, Setting};
+use trellis_queue::{LeaderCommand, SERVING_LEVEL, Setting};
 use trellis_types::NodeId;
 
 use super::{
@@ -353,8 +353,9 @@ impl Maintenance {
             commands.push(LeaderCommand::Set(Setting::JobBytesMax(wanted.job_bytes)));
         }
         let default_max_messages = context.default_messages_max;
+        // An older level may ignore this setting, which would then be proposed in every round.
         if consensus.with_machine(|machine| {
-            machine.has(Feature::DefaultMessagesMax)
+            machine.feature_level() >= SERVING_LEVEL
                 && machine.default_messages_max() != default_max_messages
         }) {
             commands.push(LeaderCommand::Set(Setting::DefaultMessagesMax(

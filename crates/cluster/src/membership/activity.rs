@@ -18,7 +18,7 @@ pub(crate) fn describe(
     let progress = if member.id == context.id() {
         own_copy_progress(context)
     } else {
-        let snapshot = contact.heartbeat().and_then(|reply| reply.snapshot);
+        let snapshot = contact.heartbeat().map(|reply| reply.snapshot);
         snapshot.and_then(format_progress)
     };
     if progress.is_some() {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Member, time};
 use trellis_queue::LeaderCommand;
@@ -311,15 +311,12 @@ async fn drain(
     };
     let send = |mut peer: PeerClient<_>| async move { peer.drain(pb::DrainRequest {}).await };
     let limit = DRAIN_WAIT + TRANSFER_TIMEOUT;
-    let cause = match peer_client::call(&context.peers, member.id, &member.address, limit, send)
-        .await
-    {
-        Ok(reply) => return Ok(reply.is_drained),
-        // An older release cannot drain on request, so it is treated like an unreachable member.
-        Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => return Ok(true),
-        Err(_) if !needs_drain() => return Ok(true),
-        Err(error) => error,
-    };
+    let cause =
+        match peer_client::call(&context.peers, member.id, &member.address, limit, send).await {
+            Ok(reply) => return Ok(reply.is_drained),
+            Err(_) if !needs_drain() => return Ok(true),
+            Err(error) => error,
+        };
     Err(AdminError::retryable(format!(
         "cannot drain {}: {cause}; stop it first, or pass `--force`",
         member.name

@@ -27,6 +27,7 @@ use std::{
 };
 
 use trellis_consensus::{Member, Membership};
+use trellis_queue::SERVING_LEVEL;
 use trellis_types::NodeId;
 
 use crate::health::stall::STALL_TIMEOUT;
@@ -536,10 +537,11 @@ impl ClusterView {
     /// the highest that all members support. An upgraded cluster rises only as far as
     /// `target_level`, so that until then a downgrade remains possible.
     fn next_level(&self) -> Option<u32> {
-        let common = self.common_level()?;
         let next = match self.level {
-            0 => common,
-            _ => common.min(self.target_level),
+            // A member may fail before its first report, and the others must not stay closed for
+            // that. Every peer that they accept supports the serving level.
+            0 => self.common_level().unwrap_or(SERVING_LEVEL),
+            _ => self.common_level()?.min(self.target_level),
         };
         (next > self.level).then_some(next)
     }

@@ -51,24 +51,22 @@ pub(crate) struct Sample {
     pub(crate) needs_snapshot: bool,
     /// Whether the leader is verifying the snapshot that the member needs, before sending it.
     pub(crate) is_verifying: bool,
-    /// The member's progress in receiving snapshots. `None` if it runs a release before 0.5.0.
-    pub(crate) snapshot: Option<SnapshotProgress>,
+    /// The member's progress in receiving snapshots.
+    pub(crate) snapshot: SnapshotProgress,
 }
 
 impl Sample {
     fn snapshot_bytes(&self) -> u64 {
-        self.snapshot.map_or(0, |snapshot| snapshot.received_bytes)
+        self.snapshot.received_bytes
     }
 
     fn is_installing(&self) -> bool {
-        self.snapshot.is_some_and(|snapshot| snapshot.is_installing)
+        self.snapshot.is_installing
     }
 
     /// Whether the member may be busy with a snapshot, in a way that the leader cannot measure.
     fn has_hidden_progress(&self) -> bool {
-        self.is_verifying
-            || self.is_installing()
-            || (self.needs_snapshot && self.snapshot.is_none())
+        self.is_verifying || self.is_installing()
     }
 }
 
@@ -264,7 +262,7 @@ mod tests {
             missing_since: None,
             needs_snapshot,
             is_verifying: false,
-            snapshot: Some(SnapshotProgress::default()),
+            snapshot: SnapshotProgress::default(),
         })
     }
 
@@ -281,9 +279,7 @@ mod tests {
     }
 
     fn download(entries: u64) -> impl Fn(&mut Sample) {
-        move |sample| {
-            sample.snapshot.get_or_insert_default().received_bytes += entries * ENTRY_BYTES
-        }
+        move |sample| sample.snapshot.received_bytes += entries * ENTRY_BYTES
     }
 
     fn assert_catches_up(member: &CatchUp, expected: bool) {
@@ -324,7 +320,7 @@ mod tests {
         assert_eq!(member.blocked_for(), Duration::from_secs(5));
         assert!(member.deserves_log(&bytes_after) && !member.is_gaining(&bytes_after));
         run(&mut member, 120, |sample| {
-            sample.snapshot.get_or_insert_default().is_installing = true
+            sample.snapshot.is_installing = true
         });
         assert_catches_up(&member, true);
     }

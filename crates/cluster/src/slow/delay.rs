@@ -122,7 +122,7 @@ mod tests {
                 round_trip: STEP * 2,
                 received,
                 applied,
-                snapshot: None,
+                snapshot: Default::default(),
             };
             history.lag(&reply).to_string()
         };

@@ -139,8 +139,10 @@ impl Judge {
             accounts.insert(*predecessor, Account::new(SUSPECT_DEBT, None, now));
         }
         for (node, verdict) in &inherited.slow {
-            let debt = verdict.debt.unwrap_or(SLOW_DEBT);
-            accounts.insert(*node, Account::new(debt, Some(verdict.evidence), now));
+            accounts.insert(
+                *node,
+                Account::new(verdict.debt, Some(verdict.evidence), now),
+            );
         }
         Self {
             leader,
@@ -248,7 +250,7 @@ impl Judge {
                     *node,
                     Verdict {
                         evidence: account.evidence,
-                        debt: Some(account.own_debt.amount),
+                        debt: account.own_debt.amount,
                     },
                 );
             }

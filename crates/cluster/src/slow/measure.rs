@@ -129,8 +129,7 @@ impl<'a> Measurements<'a> {
             let report = self.context.member_table.get(peer.node);
             self.record_progress(peer, &metrics, now);
             let is_serving = report.is_some_and(|(report, _)| report.is_serving);
-            // A node of a release before 0.4.0 reports neither `is_serving` nor its progress in
-            // heartbeats, so the other followers cannot be compared with it.
+            // The other followers cannot be compared with a node that has shown no progress yet.
             let is_measured = is_serving || self.consensus.last_heartbeat(peer.node).is_some();
             if is_measured && membership.is_voter(peer.node) {
                 observations.insert(peer.node, self.observe_voter(peer, is_serving, now));

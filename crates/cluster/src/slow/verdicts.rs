@@ -28,9 +28,8 @@ pub(crate) struct Verdicts {
 pub(crate) struct Verdict {
     pub(crate) evidence: Lateness,
     /// The node's remaining [debt](super::debt::Debt), or accumulated lateness. The node stops
-    /// counting as slow when this reaches zero. `None` if the leader runs release 0.4.0, which does
-    /// not report it.
-    pub(crate) debt: Option<Duration>,
+    /// counting as slow when this reaches zero.
+    pub(crate) debt: Duration,
 }
 
 /// The longest of the delays that the leader measures for a follower.
@@ -51,9 +50,8 @@ impl Verdicts {
 
 /// Decides when a node that does not lead drops its verdicts.
 ///
-/// A leader of an earlier release sends none, and a learner receives none, so nothing would
-/// withdraw them. Those of the current leader never expire: its silence more likely means that this
-/// node's link is still bad.
+/// A learner receives none, so nothing would withdraw them. Those of the current leader never
+/// expire: its silence more likely means that this node's link is still bad.
 pub(super) struct Expiry {
     role: Role,
     role_since: Instant,
@@ -109,7 +107,7 @@ impl From<Verdicts> for pb::LifelineReply {
                 node: node.0,
                 delay_ms: time::millis(evidence.delay),
                 symptom: evidence.symptom.into(),
-                debt_ms: debt.map(time::millis),
+                debt_ms: Some(time::millis(*debt)),
             });
         Self {
             slow: slow.collect(),
@@ -125,7 +123,7 @@ impl From<pb::LifelineReply> for Verdicts {
             let (delay, symptom) = (Duration::from_millis(slow.delay_ms), slow.symptom());
             let verdict = Verdict {
                 evidence: Lateness { delay, symptom },
-                debt: slow.debt_ms.map(Duration::from_millis),
+                debt: Duration::from_millis(slow.debt_ms()),
             };
             (NodeId(slow.node), verdict)
         });

@@ -103,10 +103,7 @@ pub(crate) fn decide_claim(
     let mut vacated = None;
     for (address, results) in results {
         match results {
-            // An unknown boot ID comes from an older version, so it cannot be this process.
-            AddressProbe::Node { boot_id, .. }
-                if *boot_id == BootId::UNKNOWN || boot_id.conflicts_with(own_boot_id) =>
-            {
+            AddressProbe::Node { boot_id, .. } if boot_id.conflicts_with(own_boot_id) => {
                 return IdClaim::Taken(address.clone());
             }
             AddressProbe::Unresponsive => {
@@ -284,12 +281,6 @@ pub(crate) async fn find_duplicate(
                 boot_id: found_boot_id,
                 ..
             } if boot_id == found_boot_id => None,
-            // An older version sends no boot ID, so this may be the caller itself under a second
-            // address.
-            AddressProbe::Node {
-                boot_id: found_boot_id,
-                ..
-            } if found_boot_id == BootId::UNKNOWN => None,
             AddressProbe::Node { .. } => Some(false),
             AddressProbe::Unresponsive => Some(true),
             AddressProbe::OtherNode | AddressProbe::Refused | AddressProbe::Unreachable => None,

@@ -23,6 +23,10 @@ use trellis_consensus::Membership;
 use trellis_rpc::ClusterId;
 use trellis_types::{Epoch, NodeId, manual_link};
 
+/// The major and minor version of the oldest release beside which this one works: the previous one
+/// (design 13.6).
+const OLDEST_PEER: (u32, u32) = (0, 8);
+
 /// What this node's disk and configuration say about it, for comparison with the hello responses.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalProgress {
@@ -61,6 +65,8 @@ pub(crate) struct HelloResponse {
     pub from: NodeId,
     /// The responder's name.
     pub name: String,
+    /// The version of the responder's binary, such as `0.8.0`.
+    pub version: String,
     /// The cluster that the responder is bound to, if any.
     pub cluster: Option<ClusterId>,
     /// Whether the responder has a log entry, which means that its cluster exists.
@@ -188,6 +194,19 @@ pub enum HelloError {
         /// Whether this node may have changes that the other cluster lacks.
         may_be_newer: bool,
     },
+    /// A peer runs a release beside which this one does not work.
+    #[error(
+        "{peer} runs Trellis {version}, but this version works only beside {oldest} or later; either upgrade the \
+         cluster to {oldest} first, or stop all nodes, install this version on each, and start them all ({link})",
+        oldest = format_args!("{}.{}.0", OLDEST_PEER.0, OLDEST_PEER.1),
+        link = manual_link("docs/errors/old-peer.md")
+    )]
+    OldPeer {
+        /// The peer's name.
+        peer: String,
+        /// The version of its binary.
+        version: String,
+    },
     /// Another process is running with this node's ID.
     #[error(
         "node {id} is already running at {address}, and this data directory is a copy of its directory; stop this \
@@ -213,6 +232,20 @@ fn compare_with_sibling(may_be_newer: bool) -> &'static str {
     }
 }
 
+/// Fails if the responder runs a release before [`OLDEST_PEER`].
+pub(crate) fn check_version(response: &HelloResponse) -> Result<(), HelloError> {
+    let mut numbers = response.version.split('.').map(str::parse::<u32>);
+    if let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next())
+        && (major, minor) < OLDEST_PEER
+    {
+        return Err(HelloError::OldPeer {
+            peer: response.name.clone(),
+            version: response.version.clone(),
+        });
+    }
+    Ok(())
+}
+
 /// Decides whether a starting node may participate in Raft.
 ///
 /// It may once the leader has responded, or a majority of voters without a leader, counting this
@@ -229,6 +262,9 @@ pub(crate) fn decide_hello(
             .filter(|response| response.cluster == Some(local.cluster))
     };
     if let Some(error) = same_cluster().find_map(|response| stop_reason(local, response)) {
+        return HelloDecision::Stop(error);
+    }
+    if let Err(error) = same_cluster().try_for_each(check_version) {
         return HelloDecision::Stop(error);
     }
     let mut duplicates =

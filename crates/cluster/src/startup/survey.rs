@@ -27,8 +27,7 @@ pub struct SurveyResponse {
     pub has_log: bool,
     /// The leader that the responder is in contact with, which may be the responder itself.
     pub leader: Option<NodeId>,
-    /// The last entry in the responder's log. `None` if the log is empty or an older version does
-    /// not report it.
+    /// The last entry in the responder's log. `None` if the log is empty .
     pub last_log: Option<Position>,
 }
 

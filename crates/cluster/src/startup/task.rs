@@ -19,7 +19,7 @@ use futures::future::join_all;
 use tokio::time::sleep;
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Member, time};
-use trellis_queue::{Feature, Setting};
+use trellis_queue::Setting;
 use trellis_types::NodeId;
 
 use super::{
@@ -59,7 +59,7 @@ pub(crate) async fn start_participating(
         let initial_cluster = if context.has_log() {
             None
         } else {
-            bootstrap_or_join(&context, &mut extra_addresses).await
+            bootstrap_or_join(&context, &mut extra_addresses).await?
         };
         if handshake(&context, &consensus, &extra_addresses).await? {
             break initial_cluster;
@@ -72,11 +72,10 @@ pub(crate) async fn start_participating(
     let _ = context.participating_since.set(time::now());
     context.set_stage(Stage::Running);
     if let Some(InitialCluster { members, level }) = initial_cluster {
-        // The level is 0 if an initial member did not report its own.
-        if let Some(data_plane) = context.data_plane.get().filter(|_| level > 0) {
+        if let Some(data_plane) = context.data_plane.get() {
             let mut settings = vec![Setting::FeatureLevel(level)];
             let messages_max = context.default_messages_max;
-            if messages_max > 0 && Feature::DefaultMessagesMax.is_enabled_at(level) {
+            if messages_max > 0 {
                 settings.push(Setting::DefaultMessagesMax(messages_max));
             }
             data_plane.set_initial_settings(settings);

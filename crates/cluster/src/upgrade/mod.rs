@@ -2,13 +2,15 @@
 //!
 //! A higher level rules out a downgrade, so the cluster keeps its level after all members run a new
 //! version. The level rises when a command needs it, when an operator finishes the upgrade, or when
-//! all members have supported it for a day. In each case, all members must be running.
+//! all members have supported it for a day. A cluster below the [serving level](serving) rises to
+//! it unasked. In each case, all members must be running.
 //!
 //! A node passes its request to the leader in its reports, and the leader's `reconcile` task
 //! proposes the new level. See design 13.1.
 
 pub(crate) mod presence;
 pub(crate) mod progress;
+pub(crate) mod serving;
 mod shared_check;
 pub(crate) mod tracker;
 
@@ -21,8 +23,8 @@ use crate::{AdminError, ClusterContext, ClusterHandle, timeouts::CHANGE_TIMEOUT}
 
 impl ClusterHandle {
     /// Asks the leader to raise the feature level to `level`, and waits until this node has applied
-    /// that. Returns at once if it already has. Call this before submitting a command that needs
-    /// the level ([`Command::level`](trellis_queue::Command::level)).
+    /// that. Returns at once if it already has. Call this before submitting a command that needs a
+    /// level above the [serving level](serving).
     ///
     /// # Errors
     ///

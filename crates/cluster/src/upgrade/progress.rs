@@ -28,7 +28,7 @@ pub(crate) fn upgrade_status(context: &ClusterContext) -> Option<UpgradeStatus> 
 }
 
 /// Returns a label for each member, and the highest level that it supports if that is known.
-fn member_levels(context: &ClusterContext) -> Vec<(String, Option<u32>)> {
+pub(super) fn member_levels(context: &ClusterContext) -> Vec<(String, Option<u32>)> {
     let members = context.membership().members.into_values();
     let levels_by_member = members.map(|member| {
         if member.id == context.id() {

@@ -7,6 +7,7 @@ use std::{
 
 use parking_lot::Mutex;
 use trellis_consensus::time;
+use trellis_queue::SERVING_LEVEL;
 
 use super::shared_check::SharedCheck;
 
@@ -36,11 +37,14 @@ impl UpgradeTracker {
         *expiry = until.max(*expiry);
     }
 
-    /// The highest level that a caller on this node is waiting for, or 0 if no request is current.
+    /// The highest level that a caller on this node is waiting for, and at least [`SERVING_LEVEL`].
+    ///
+    /// A leader of the previous release grants this request too. That release supports the level,
+    /// so it rises at the first node of a rolling upgrade, and a rollback remains possible.
     pub(crate) fn requested_level(&self) -> u32 {
         let requests = self.requests.lock();
         let highest = requests.iter().rfind(|(_, until)| **until > time::now());
-        highest.map_or(0, |(level, _)| *level)
+        highest.map_or(SERVING_LEVEL, |(level, _)| SERVING_LEVEL.max(*level))
     }
 
     /// Records that `common` is the highest level that all members support. `None` means that a
@@ -89,6 +93,7 @@ mod tests {
     use crate::timeouts::CHANGE_TIMEOUT;
 
     const HOUR: Duration = Duration::from_secs(3_600);
+    const NEXT: u32 = SERVING_LEVEL + 1;
 
     #[tokio::test(start_paused = true)]
     async fn a_level_is_due_when_all_have_supported_it_for_a_day() {
@@ -138,22 +143,22 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_level_request_expires_after_its_timeout() {
         let upgrade = UpgradeTracker::default();
-        upgrade.request_level(2, CHANGE_TIMEOUT);
-        assert_eq!(upgrade.requested_level(), 2);
+        upgrade.request_level(NEXT, CHANGE_TIMEOUT);
+        assert_eq!(upgrade.requested_level(), NEXT);
         advance(CHANGE_TIMEOUT).await;
-        assert_eq!(upgrade.requested_level(), 0);
+        assert_eq!(upgrade.requested_level(), SERVING_LEVEL);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_neither_extends_nor_revives_one_for_a_higher_level() {
         let upgrade = UpgradeTracker::default();
-        upgrade.request_level(3, 2 * HOUR);
+        upgrade.request_level(NEXT + 1, 2 * HOUR);
         advance(HOUR).await;
-        upgrade.request_level(2, 2 * HOUR);
-        assert_eq!(upgrade.requested_level(), 3);
+        upgrade.request_level(NEXT, 2 * HOUR);
+        assert_eq!(upgrade.requested_level(), NEXT + 1);
         advance(HOUR).await;
-        assert_eq!(upgrade.requested_level(), 2);
-        upgrade.request_level(2, 2 * HOUR);
-        assert_eq!(upgrade.requested_level(), 2);
+        assert_eq!(upgrade.requested_level(), NEXT);
+        upgrade.request_level(NEXT, 2 * HOUR);
+        assert_eq!(upgrade.requested_level(), NEXT);
     }
 }

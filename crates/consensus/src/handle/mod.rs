@@ -183,8 +183,7 @@ impl Consensus {
         leader.last_quorum_acked().map(|sent| sent.elapsed())
     }
 
-    /// Returns the latest heartbeat reply of `member`, which may be from an earlier term. Releases
-    /// before 0.4.0 report no progress, so they have none.
+    /// Returns the latest heartbeat reply of `member`, which may be from an earlier term.
     pub fn last_heartbeat(&self, member: NodeId) -> Option<HeartbeatReply> {
         *self.0.heartbeats.lock().get(&member)?
     }

@@ -191,7 +191,7 @@ mod tests {
         assert!(!addresses.on_announced(NodeId(2), "c:1"));
         assert!(
             !addresses.on_announced(NodeId(2), ""),
-            "an older version announces no address"
+            "an empty address is ignored"
         );
         assert_eq!(
             addresses.member(NodeId(2), &member_info("b:0")).address,

@@ -27,7 +27,7 @@ const NOTICE_DELAY_MAX: Duration = Duration::from_millis(10);
 const IDLE_REPLIES_MIN: u32 = 16;
 
 /// What a follower has reported about itself on one replication stream. The default is correct for
-/// a follower of an earlier release, which reports nothing.
+/// a follower that has reported nothing yet.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(super) struct FollowerHints {
     can_omit_replies: bool,

@@ -232,7 +232,7 @@ impl PeerConnection {
                 round_trip: time::since(sent_at),
                 received: progress.received,
                 applied: progress.applied,
-                snapshot: progress.snapshot,
+                snapshot: progress.snapshot.unwrap_or_default(),
             });
             self.heartbeats.lock().insert(self.target, heartbeat);
         }

@@ -1,6 +1,6 @@
 // The last hour across all queues: throughput, failures and lost messages.
 
-import { request, at, problemOf } from '../api.js';
+import { request, at } from '../api.js';
 import { failedAttemptsLastHour } from '../outcomes.js';
 import { to } from '../route.js';
 import { count } from '../text.js';
@@ -11,36 +11,28 @@ import { totalDeadLetters } from './status.js';
 /** @typedef {import('../types.js').Series} Series */
 /** @typedef {import('../types.js').Summary} Summary */
 /** @typedef {{name: string, dropped: number, expired: number}} Loss */
-/** @typedef {{trend?: Queues, failing: Summary[], losses: Loss[], dropped: number}} Activity */
+/** @typedef {{trend: Queues, failing: Summary[], losses: Loss[], dropped: number}} Activity */
 
 /** The most queues whose own series are read to find their losses. */
 const INSPECTED_MAX = 10;
 const NAMED_MAX = 3;
 
 /**
- * Lists queues with the series of all of them. Earlier releases refuse this query: such a node yields undefined, and
- * such a shard is reported as silent.
+ * Lists queues with the series of all of them.
  * @param {string} range
  * @param {AbortSignal} signal
- * @returns {Promise<Queues | undefined>}
+ * @returns {Promise<Queues>}
  */
-export async function loadTrend(range, signal) {
-  try {
-    return await request('GET', `/queues?range=${range}&sort=last_failure&limit=20`, { signal });
-  } catch (error) {
-    if (problemOf(error).status !== 400) throw error;
-    return undefined;
-  }
-}
+export const loadTrend = (range, signal) =>
+  request('GET', `/queues?range=${range}&sort=last_failure&limit=20`, { signal });
 
 /**
- * Lists the queues that have failed jobs, most first. No request is sent unless `totals` has failed
- * jobs, because earlier releases do not count them and would refuse this sort order.
- * @param {import('../types.js').Totals | undefined} totals
+ * Lists the queues that have failed jobs, most first.
+ * @param {import('../types.js').Totals} totals
  * @param {AbortSignal} signal
  */
 async function listByFailedJobs(totals, signal) {
-  if (!totals?.failed_jobs) return [];
+  if (!totals.failed_jobs) return [];
   const { queues } = /** @type {Queues} */ (await request('GET', '/queues?sort=failed_jobs&limit=20', { signal }));
   return queues.filter((queue) => queue.failed_jobs);
 }
@@ -59,11 +51,11 @@ export const sum = (series, part) => (series?.steps ?? []).reduce((total, step) 
 export async function loadActivity(signal) {
   /** @type {(query: string) => Promise<Summary[]>} */
   const list = async (query) => (await request('GET', `/queues?${query}`, { signal })).queues;
-  // The second list also covers the shards and feature levels that do not record the latest failure.
+  // The second list also has the queues with many failures whose latest one is not among the most recent.
   const [trend, byFailures] = await Promise.all([loadTrend('1h', signal), list('sort=failures&limit=20')]);
-  const byFailedJobs = await listByFailedJobs(trend?.totals, signal);
+  const byFailedJobs = await listByFailedJobs(trend.totals, signal);
   const failing = [
-    ...new Map([...byFailures, ...byFailedJobs, ...(trend?.queues ?? [])].map((queue) => [queue.name, queue])).values(),
+    ...new Map([...byFailures, ...byFailedJobs, ...trend.queues].map((queue) => [queue.name, queue])).values(),
   ]
     .filter(
       (queue) =>
@@ -77,7 +69,7 @@ export async function loadActivity(signal) {
     failing.map(({ name, dropped_last_hour: dropped = 0 }) => [name, { name, dropped, expired: 0 }]),
   );
   // Lists do not count expired messages. Expiry needs attention, except where it cleans up a dead-letter queue.
-  const expiring = sum(trend?.series, 'expired') > 0 ? await list('needs_attention=true&sort=oldest') : [];
+  const expiring = sum(trend.series, 'expired') > 0 ? await list('needs_attention=true&sort=oldest') : [];
   expiring.sort((a, b) => Number(b.status?.code === 'dropping') - Number(a.status?.code === 'dropping'));
   const unknown = [
     ...failing.filter((queue) => queue.dropped_last_hour === undefined),
@@ -94,12 +86,12 @@ export async function loadActivity(signal) {
     trend,
     failing,
     losses: [...losses.values()].filter(size).sort((a, b) => size(b) - size(a)),
-    dropped: sum(trend?.series, 'dropped'),
+    dropped: sum(trend.series, 'dropped'),
   };
 }
 
-/** The banner of every page while messages are being lost. @param {{activity?: Activity}} props */
-export function Losses({ activity: { losses, dropped } = { failing: [], losses: [], dropped: 0 } }) {
+/** The banner of every page while messages are being lost. @param {{activity?: Pick<Activity, 'losses' | 'dropped'>}} props */
+export function Losses({ activity: { losses, dropped } = { losses: [], dropped: 0 } }) {
   if (losses.length === 0 && dropped === 0) return null;
   const named = losses.slice(0, NAMED_MAX);
   const hasMore = losses.length > named.length;

@@ -12,7 +12,7 @@ import { html, useEffect, useRef, useState } from '../ui.js';
 /** @type {Lines} */
 const LINES = [
   ['sent', '--line-1', (step) => step.sent],
-  ['succeeded', '--line-2', succeeded],
+  ['done', '--line-2', succeeded],
   ['done in plain tubes', '--line-6', (step) => step.done_in_plain_tubes ?? 0],
   ['failed attempts', '--line-3', failedAttempts],
   ['failed jobs', '--line-4', (step) => step.given_up ?? 0],
@@ -23,9 +23,6 @@ const LINES = [
 
 /** @type {Lines} */
 const PLAIN_LINES = [LINES[0], ['done', '--line-6', (step) => step.done]];
-
-/** An earlier release does not say which jobs were in plain tubes, so its successes are unknown. @type {Lines} */
-const OLDER_LINES = [...PLAIN_LINES, ...LINES.slice(3)];
 
 /** @type {Lines} */
 const BACKLOG = [['ready', '--line-1', (step) => step.ready ?? 0]];
@@ -45,8 +42,7 @@ const TICKS_S = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1_440, 2_880, 4_32
 
 /** @param {{series?: Series, range: string, setRange: (range: string) => void, isPlain?: boolean}} props */
 export function Throughput({ series, range, setRange, isPlain }) {
-  const isOlder = series?.steps.some((step) => step.done_in_plain_tubes === undefined);
-  const kinds = isPlain ? PLAIN_LINES : isOlder ? OLDER_LINES : LINES;
+  const kinds = isPlain ? PLAIN_LINES : LINES;
   return html`<section aria-label="Throughput">
     <div class="title">
       <h2>Throughput per ${range === '1h' ? 'minute' : 'hour'}</h2>

@@ -41,7 +41,7 @@ function owned({ group: number, queues }) {
   return html`Owns all queues not assigned to another shard${queues.length > 0 && html`, and ${names}`}.`;
 }
 
-/** Earlier releases do not report memory. @param {{memory?: import('../types.js').Memory}} props */
+/** @param {{memory?: import('../types.js').Memory}} props */
 const MemoryLine = ({ memory }) =>
   memory && html`<p class=${isMemoryLow(memory) ? 'health bad' : 'health'}>${describeMemory(memory)}</p>`;
 

@@ -45,7 +45,7 @@ function DeleteQueue({ queue, close }) {
   };
   return html`<${Dialog} title=${`Delete ${name}`} close=${close} busy=${isBusy}>
     <form onSubmit=${drop}>
-      <p>This deletes the queue’s settings, statistics and job history${
+      <p>This deletes the queue’s settings, statistics and job history${queue.failed_jobs ? ` with ${plural(queue.failed_jobs, 'failed job')}` : ''}${
         total > 0 &&
         html`, and <strong>${plural(total, 'job')}</strong>, including
         any that are running`

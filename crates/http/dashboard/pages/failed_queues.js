@@ -52,7 +52,6 @@ async function load(signal) {
   /** @type {(query: string) => Promise<Queues>} */
   const list = (query) => request('GET', `/queues?${query}`, { signal });
   const [first, attention] = await Promise.all([list('sort=dead&limit=100'), list('needs_attention=true')]);
-  // Earlier releases count no failed jobs, and refuse this order.
   const hasAny = first.totals.failed_jobs || first.totals.expired_failed_jobs;
   const { queues } = hasAny ? await list('sort=failed_jobs&limit=100') : { queues: [] };
   return {

@@ -29,9 +29,6 @@ function searchesFor(text) {
   const label = /^([\w.-]+)=(.+)$/.exec(text);
   return [
     { title: 'Body contains', query: { text }, applies: true },
-    // The body search also finds job names, but on an earlier release it can miss one with
-    // backslashes, such as App\Jobs\Mail.
-    { title: 'Job name', query: { name: text }, applies: text.includes('\\') && size <= FILTER_BYTES_MAX },
     { title: 'Error contains', query: { error: text }, applies: size <= FILTER_BYTES_MAX },
     { title: 'Key', query: { key: text }, applies: size <= KEY_BYTES_MAX },
     { title: 'Label', query: label && { [`label.${label[1]}`]: label[2] }, applies: label !== null },

@@ -39,7 +39,7 @@ export function memberProblem({ id, voter, present, why_absent: whyAbsent, activ
 
 /** Returns why the failure tolerance is unknown, if it is. @param {Assessment} [assessment] */
 export function whyUnknown(assessment) {
-  if (!assessment) return 'the node that responded runs an earlier release';
+  if (!assessment) return 'the node that responded has made no assessment';
   return assessment.failure_tolerance === null ? (assessment.note ?? 'evidence is missing') : undefined;
 }
 

@@ -18,7 +18,7 @@ import { Backlog, Throughput } from './chart.js';
 const TOTALS = [
   ['Sent', (counts) => counts.sent],
   ['Delivered', (counts) => counts.delivered],
-  ['Succeeded', succeeded],
+  ['Done', succeeded],
   ['Failed attempts', failedAttempts],
   ['Failed jobs, including resolved ones', (counts) => counts.given_up],
   ['Postponed', (counts) => counts.postponed],

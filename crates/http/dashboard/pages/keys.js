@@ -1,6 +1,6 @@
 // The message keys of a queue, with the waiting and in-flight messages of each.
 
-import { request, at, problemOf } from '../api.js';
+import { request, at } from '../api.js';
 import { useLive } from '../live.js';
 import { Empty, Fault } from '../parts.js';
 import { route, to } from '../route.js';
@@ -25,13 +25,7 @@ async function load(name, sort, cursor, signal) {
     ...(sort !== 'name' && { sort }),
     ...(cursor && { cursor }),
   });
-  try {
-    return { ...(await request('GET', `${at`/queues/${name}/keys`}?${params}`, { signal })), sort };
-  } catch (error) {
-    // Earlier releases sort only by name.
-    if (sort === 'name' || problemOf(error).status !== 400) throw error;
-    return load(name, 'name', cursor, signal);
-  }
+  return { ...(await request('GET', `${at`/queues/${name}/keys`}?${params}`, { signal })), sort };
 }
 
 /** @param {{queue: import('../types.js').Queue}} props */

@@ -1,6 +1,6 @@
 // One message, live or finished: its state, its timeline and its body.
 
-import { request, at, now, problemOf } from '../api.js';
+import { request, at, now } from '../api.js';
 import { FullError } from '../errors.js';
 import { useLive } from '../live.js';
 import { isUnresolved } from '../outcomes.js';
@@ -40,31 +40,6 @@ function canChange(message) {
 }
 
 /**
- * @param {string | undefined} name The queue whose page shows the message.
- * @param {string} id
- * @param {AbortSignal} signal
- * @returns {Promise<Timeline>}
- */
-async function load(name, id, signal) {
-  try {
-    return await request('GET', at`/messages/${id}`, { signal, bodies: 2 });
-  } catch (error) {
-    // During an upgrade, the message's shard may not have timelines yet.
-    if (!name || problemOf(error).code !== 'route_not_found') throw error;
-    const message = await request('GET', at`/queues/${name}/messages/${id}`, { signal, bodies: 1 });
-    return {
-      id,
-      status: 'live',
-      summary: '',
-      message: { queue: name, ...message },
-      attempts: [],
-      missing_attempts: 0,
-      exits: [],
-    };
-  }
-}
-
-/**
  * On the page of its source queue, a message in a dead-letter queue is a dead letter of that source.
  * @param {Message} message
  * @param {string} [name]
@@ -89,7 +64,8 @@ export function MessagePage({ name, id, cluster, managed }) {
   const isFinal = last.current !== undefined && !canChange(last.current);
   const { data, problem, again } = useLive(
     async (stop) => {
-      const timeline = await load(name, id, stop);
+      /** @type {Timeline} */
+      const timeline = await request('GET', at`/messages/${id}`, { signal: stop, bodies: 2 });
       last.current = timeline.message ?? last.current;
       return timeline;
     },

@@ -341,7 +341,7 @@ export function StateDetails({ message, cluster }) {
       ? `, then ${finished.resolution}`
       : failed && !finished.failed && `, after ${failed}`;
     return html`<span class=${isSettled ? 'settled' : undefined}>
-      ${outcome(finished)} <${Moment} at=${finished.at} />${sequel} ${outcome(finished) !== 'succeeded' && why}
+      ${outcome(finished)} <${Moment} at=${finished.at} />${sequel} ${outcome(finished) !== 'done' && why}
     </span>`;
   }
   if (state === 'delayed')
@@ -371,7 +371,7 @@ export function outcome(exit) {
   if (exit.replaced_by) return `replaced by ${exit.replaced_by}`;
   if (exit.retried_as_copy) return 'retried as a copy';
   if (exit.failed) return 'failed';
-  return exit.outcome === 'done' ? 'succeeded' : exit.outcome;
+  return exit.outcome;
 }
 
 /** A message's state in a word or two. @param {{message: Message}} props */

@@ -38,7 +38,7 @@ const NO_NAME = '(no name)';
 /** @type {Column[]} */
 const COLUMNS = [
   { label: 'Ready', period: 'now', value: (row) => row.ready, link: ['messages', 'ready'] },
-  { label: 'Succeeded', value: (row) => row.done, link: ['search', 'done'], needsHistory: true },
+  { label: 'Done', value: (row) => row.done, link: ['search', 'done'], needsHistory: true },
   {
     label: 'Failed jobs',
     period: 'unresolved',
@@ -69,7 +69,7 @@ async function load(some, signal) {
       const hasNames = scan.names.some(({ name }) => name !== NO_NAME);
       if (hasNames) rows.push(...scan.names.map((job) => ({ ...job, queue, scan })));
     } catch (error) {
-      // The tube has become empty, or its shard runs an earlier release.
+      // The tube has become empty.
       if (problemOf(error).status !== 404) throw error;
     }
   }

@@ -14,25 +14,12 @@ export const POLICIES = {
     'Each release or timeout is a failure, and is retried with backoff. After 4 failures, a job is kept as a dead letter.',
 };
 
-/** Returns the settings of `trellis tubes convert`. A preview never raises the feature level. @param {string} name */
-async function tubeSettings(name) {
-  const base = { max_retries: null, retry_delay_s: 0, history_s: DAY_S };
-  const settings = { ...base, failed_history_s: 7 * DAY_S };
-  try {
-    await request('POST', at`/queues/${name}/preview`, { json: { settings } });
-    return settings;
-  } catch (error) {
-    // An earlier release refuses `failed_history_s` as unknown, or lacks the route. If permission
-    // is missing, the creation reports that.
-    if (['upgrade_unfinished', 'malformed', 'route_not_found', 'not_allowed'].includes(problemOf(error).code))
-      return base;
-    throw error;
-  }
-}
+/** The settings of `trellis tubes convert`. */
+const TUBE_SETTINGS = { max_retries: null, retry_delay_s: 0, history_s: DAY_S, failed_history_s: 7 * DAY_S };
 
 /** Creates a queue, or converts the plain tube of that name. @param {string} name @param {keyof POLICIES} policy */
 export async function createQueue(name, policy) {
-  const settings = policy === 'tube' ? await tubeSettings(name) : {};
+  const settings = policy === 'tube' ? TUBE_SETTINGS : {};
   await request('PUT', at`/queues/${name}`, {
     json: { ...settings, exhausted: 'bury' },
     headers: { 'if-none-match': '*' },

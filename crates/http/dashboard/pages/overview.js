@@ -143,8 +143,7 @@ function Trend({ activity }) {
   return html`<div class="block">
     <${Throughput} series=${trend?.series} range=${range} setRange=${setRange} />
     <${Fault} problem=${longer.problem} again=${longer.again} />
-    <small>${activity && !activity.trend && 'This node runs an earlier release, which has no chart of all queues.'}
-      ${missing.map((shard) => ` Shard ${shard} is not included: it is unreachable or runs an earlier release.`)}</small>
+    <small>${missing.map((shard) => ` Shard ${shard} is not included: it is unreachable.`)}</small>
   </div>`;
 }
 
@@ -155,6 +154,6 @@ function First() {
     <h2>No jobs yet</h2>
     <p>Put a job with any beanstalkd client (port 11300 by default), and its tube appears here. Or create a
       managed queue, which retries a failed job and then keeps it as a dead letter, and send it a job:</p>
-    <${Command} text=${`curl -X PUT ${url} -H 'content-type: application/json' -d '{"exhausted": "bury"}'\ncurl ${url}/messages -H 'content-type: application/json' -d '{"body": {"to": "ann"}}'`} />
+    <${Command} text=${`curl -X PUT ${url}\ncurl ${url}/messages -H 'content-type: application/json' -d '{"body": {"to": "ann"}}'`} />
   </section>`;
 }

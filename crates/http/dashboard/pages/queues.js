@@ -69,7 +69,6 @@ export function QueuesPage() {
     every: name ? 5_000 : 2_000,
   });
   const attention = useAttention(prefix);
-  // Earlier releases refuse this order, and count no failed jobs.
   const offersFailedJobs = sort === 'failed_jobs' || Boolean(data?.totals.failed_jobs);
   const sorts = offersFailedJobs ? { ...SORTS, failed_jobs: 'most failed jobs first' } : SORTS;
   const link = (/** @type {Record<string, string>} */ changes) => to(['queues'], { ...query, cursor: '', ...changes });

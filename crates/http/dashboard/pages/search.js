@@ -21,7 +21,7 @@ const STATES = {
   delayed: 'delayed',
   dead: 'dead',
   finished: 'finished',
-  done: 'succeeded',
+  done: 'done',
   failed: 'failed',
   dropped: 'dropped',
   expired: 'expired',

@@ -157,9 +157,7 @@ async function retentionWarning(name, seconds) {
     ];
     return discards || soon ? `${start} ${parts.filter(Boolean).join(', and ')}.` : '';
   } catch (error) {
-    // During an upgrade, the queue's shard may not have this route yet.
-    if (['unanswered', 'route_not_found'].includes(problemOf(error).code))
-      return `${start} all older jobs, which could not be counted.`;
+    if (problemOf(error).code === 'unanswered') return `${start} all older jobs, which could not be counted.`;
     throw error;
   }
 }

@@ -21,7 +21,7 @@ function stepsOf({ message, attempts, exits, events = [] }, cluster) {
   const tried = attempts.map((attempt) => ({
     order: attempt.number,
     at: attempt.started_at,
-    what: `Attempt ${attempt.number}: ${attempt.postponed ? 'postponed' : attempt.outcome === 'done' ? 'succeeded' : attempt.outcome.replace('_', ' ')}`,
+    what: `Attempt ${attempt.number}: ${attempt.postponed ? 'postponed' : attempt.outcome.replace('_', ' ')}`,
     queue: attempt.queue,
     took: millis(attempt.duration_ms),
     worker: attempt.worker && describe(attempt.worker),

@@ -19,7 +19,7 @@ export function workerName({ protocol, address, name }) {
 export const describe = (worker) => workerName(worker) + (worker.token ? ` (token ${worker.token})` : '');
 
 /**
- * Names the worker that holds a message. Below feature level 3, the cluster records only the connection.
+ * Names the worker that holds a message.
  * @param {import('../types.js').Message} message
  * @param {import('../types.js').Cluster} [cluster]
  */

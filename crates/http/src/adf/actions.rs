@@ -6,12 +6,9 @@
 
 use bytes::Bytes;
 use trellis_api::{Code, Problem};
-use trellis_queue::{
-    Feature,
-    managed::{
-        Disposition, Message, Policy, QueueError, QueuePosition, SendCommand, SendOutcome,
-        SetQueue, SettleCommand, SettleOutcome, Settlement,
-    },
+use trellis_queue::managed::{
+    Disposition, ExhaustedAction, Message, Policy, QueueError, QueuePosition, SendCommand,
+    SendOutcome, SetQueue, SettleCommand, SettleOutcome, Settlement,
 };
 use trellis_service::{AuditEntry, Caller, LocalQueues, delete_queue_and_messages, purge_queue};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
@@ -21,10 +18,6 @@ use trellis_wire::adf::{Action, Request, Success};
 const RIGHT_PRIORITY: Priority = Priority(1 << 31);
 /// The priority of messages that are pushed or returned to the left end.
 const LEFT_PRIORITY: Priority = Priority((1 << 31) - 1);
-
-/// The length of the pause that [`return_to_front`] sets. It bounds the pause if this node fails
-/// before resuming the queue.
-const RETURN_PAUSE_SECONDS: u32 = 3;
 
 /// The result of an action, or the error text for the client.
 pub(super) type ActionResult = Result<Success, String>;
@@ -73,17 +66,19 @@ pub(super) async fn push(
     let mut result = local.execute(send.clone()).await;
     if result.as_ref().is_err_and(is_queue_not_found) {
         result = match create_queue(local, queue).await {
-            Ok(_) => local.execute(send).await,
+            Ok(_) => local.execute(send.clone()).await,
             Err(problem) => Err(problem),
         };
     }
-    let to_result = |sent: &SendOutcome| match sent.job() {
+    let to_result = |(sent, message): (&SendOutcome, &Message)| match sent.job() {
         Ok(job) => Ok(Success::Pushed(job.0)),
-        Err(error) => Err(error_text(&Problem::from(error), queue)),
+        Err(error) => Err(error_text(
+            &local.send_problem(queue, message, error),
+            queue,
+        )),
     };
     match result {
-        Ok(sent) => sent.iter().map(to_result).collect(),
-
+        Ok(sent) => sent.iter().zip(&send.messages).map(to_result).collect(),
         Err(problem) => vec![Err(error_text(&problem, queue)); pushes.len()],
     }
 }
@@ -101,6 +96,7 @@ pub(super) async fn create_queue(local: &LocalQueues, queue: &TubeName) -> Resul
         policy: Policy {
             max_retries: None,
             retry_delay: Seconds(0),
+            exhausted: Some(ExhaustedAction::Bury),
             ..Policy::default()
         },
         salt: rand::random(),
@@ -217,34 +213,14 @@ pub(super) async fn settle(
 /// They are released in reverse order. A waiting worker must not get one before all are back, or it
 /// would get the last one first.
 pub(super) async fn return_to_front(local: &LocalQueues, queue: &TubeName, messages: &[Delivery]) {
-    let remaining_pause = async || {
-        let name = queue.clone();
-        local
-            .read_linearizable(move |replica| replica.machine.queue(&name, replica.now)?.paused)
-            .await
-    };
-    // From feature level 3, a queue delivers nothing until the settle command ends. Below that
-    // level, the queue is paused for the release, unless it is paused already.
-    let needs_pause = messages.len() > 1
-        && !local.has(Feature::ArrivalOrder)
-        && matches!(remaining_pause().await, Ok(None));
-    // Errors are ignored, because the messages also return when their sessions end.
-    if needs_pause {
-        let _ = local.pause(queue, Seconds(RETURN_PAUSE_SECONDS)).await;
-    }
+    // A queue delivers nothing until the settle command ends.
     let reversed: Vec<_> = messages
         .iter()
         .rev()
         .map(|message| (*message, disposition_of(Action::LeftCancel)))
         .collect();
+    // Errors are ignored, because the messages also return when their sessions end.
     let _ = settle(local, queue, reversed).await;
-    // If the remaining pause is longer than the one set above, an operator has paused the queue
-    // meanwhile, and it stays paused.
-    if needs_pause
-        && matches!(remaining_pause().await, Ok(Some(remaining)) if remaining <= RETURN_PAUSE_SECONDS.into())
-    {
-        let _ = local.pause(queue, Seconds(0)).await;
-    }
 }
 
 /// The error text for a settlement whose request ID has no reserved message.

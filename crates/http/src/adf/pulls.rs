@@ -15,7 +15,7 @@ use trellis_api::{Code, Problem};
 use trellis_node::DeliveredMessage;
 use trellis_push::DeliveryKind;
 use trellis_queue::{
-    Feature, Machine, Protocol,
+    Machine, Protocol,
     managed::{DocumentKind, Phase, PullCommand},
 };
 use trellis_service::{
@@ -217,11 +217,7 @@ impl AdfState {
             wait: Some(self.settings.wait),
             lease: true,
             // Always provisional, because the record must be stored before the response.
-            provisional_after: self
-                .local
-                .cluster_has(Feature::ProvisionalLeases)
-                .await?
-                .then_some(Timestamp(0)),
+            provisional_after: Some(Timestamp(0)),
             ..PullCommand::new(queue.clone(), caller.as_worker(Protocol::Http))
         };
         let mut result = self.local.execute(pull.clone()).await;

@@ -41,8 +41,8 @@ use trellis_wire::adf::{Action, Encoding, Request, RequestError, Success};
 
 use super::{
     actions::{
-        ActionResult, Delivery, convert_tube, disposition_of, error_text, is_queue_not_found,
-        not_pulled_error, push, return_to_front, run_queue_action, settle,
+        ActionResult, Delivery, convert_tube, disposition_of, error_text, not_pulled_error, push,
+        return_to_front, run_queue_action, settle,
     },
     frames::{read_available, send_response},
     state::AdfState,
@@ -290,15 +290,7 @@ impl AdfConnection {
         let command = pull_command(&self.caller, &request.queue);
         let worker = match self.idle_workers.pop() {
             Some(worker) => Ok(worker),
-            None => match self.adf.local.open_worker(&command).await {
-                Err(error) if is_queue_not_found(&error) => {
-                    match convert_tube(&self.adf.local, &request.queue).await {
-                        Ok(()) => self.adf.local.open_worker(&command).await,
-                        Err(error) => Err(error),
-                    }
-                }
-                worker => worker,
-            },
+            None => self.adf.local.open_worker(),
         };
         let worker = worker.map_err(|error| error_text(&error, &request.queue))?;
         self.last_pull_number += 1;

@@ -109,7 +109,7 @@ async fn list(
                 retain: None,
             };
             let mut page = list_page(&node, filter, order, limit);
-            add_statuses(&node, None, &census, &Caller::node(), &mut page.queues);
+            add_statuses(&node, &census, &Caller::node(), &mut page.queues);
             page
         });
         reading.await

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
-use trellis_queue::Feature;
+use trellis_queue::Machine;
 use trellis_types::GroupId;
 use trellis_wire::beanstalk::proxy::Heartbeat;
 
@@ -22,8 +22,6 @@ const ROUTED_LEAVE_DELAY: Duration = Duration::from_secs(1);
 /// Whether `trellis proxy` can open or resume a session on this node (ADR 0022).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyStatus {
-    /// The feature level is too low.
-    Unsupported,
     /// The node cannot execute commands now, or is draining and has peers.
     Unavailable,
     Available {
@@ -37,12 +35,8 @@ pub enum ProxyStatus {
 impl DataPlane {
     pub fn proxy_status(&self) -> ProxyStatus {
         let must_leave = self.0.is_draining() && !self.0.is_single_node();
-        let state =
-            self.with_machine(|machine| (machine.has(Feature::ResumableSessions), machine.group()));
-        match (state, self.heartbeat()) {
-            _ if must_leave => ProxyStatus::Unavailable,
-            (Some((false, _)), _) => ProxyStatus::Unsupported,
-            (Some((_, group)), Some(heartbeat)) => ProxyStatus::Available {
+        match (self.with_machine(Machine::group), self.heartbeat()) {
+            (Some(group), Some(heartbeat)) if !must_leave => ProxyStatus::Available {
                 group,
                 heartbeat,
                 is_slow: self.is_slow(),

@@ -27,7 +27,7 @@ use tokio::sync::{oneshot, watch};
 use tonic::Status;
 use tracing::{error, warn};
 use trellis_consensus::{BodyStore, Consensus, PinnedBody, time};
-use trellis_queue::{Feature, LeaderCommand, Machine};
+use trellis_queue::LeaderCommand;
 use trellis_rpc::pb;
 use trellis_types::{ConnectionId, Epoch, JobId, NodeId, SessionId, Timestamp, TubeName};
 
@@ -278,20 +278,6 @@ impl DataPlane {
         read(&self.0.queue_metrics.lock())
     }
 
-    /// Returns [`Machine::workers_wanted`], based on how long the queue's jobs take to run. Below
-    /// feature level 6, the run time is not replicated, so this node's own measurement is used.
-    pub fn workers_wanted(
-        &self,
-        machine: &Machine,
-        name: &TubeName,
-        now: Timestamp,
-    ) -> Option<u64> {
-        let tube = machine.tube_id(name)?;
-        let measured = || self.queue_metrics(|metrics| metrics.run_time_ms(tube, now));
-        let run_ms = machine.run_time_ms(name).unwrap_or_else(measured);
-        machine.workers_wanted(name, run_ms, now)
-    }
-
     /// Reads this node's samples of the tubes. `read` must be quick, because it can block `apply`.
     pub fn tube_series<R>(
         &self,
@@ -310,6 +296,18 @@ impl DataPlane {
     /// because it blocks `apply`.
     pub fn with_machine<R>(&self, read: impl FnOnce(&trellis_queue::Machine) -> R) -> Option<R> {
         self.0.running.get()?.consensus.with_complete_machine(read)
+    }
+
+    /// Returns whether the delivery that `delivered` describes continues, as far as this node
+    /// knows. Call it after the last wait before the message is sent (design 7.15).
+    pub fn is_in_flight(&self, delivered: &trellis_queue::managed::MessageView) -> bool {
+        let clock = self.cluster_time().unwrap_or_default();
+        let is_in_flight = self.with_machine(|machine| {
+            let deadline = machine.deadline(delivered.job)?;
+            let current = machine.message(delivered.job)?;
+            Some(current.attempt == delivered.attempt && clock < deadline)
+        });
+        is_in_flight.flatten().unwrap_or(false)
     }
 
     /// Keeps the body of a job readable, even if the job is deleted. Call this inside the
@@ -350,14 +348,10 @@ impl DataPlane {
 
     /// Whether the leader may delay its commit notices to this node.
     ///
-    /// From feature level 4, every leader recognizes the entries that have a reply for this node.
-    /// It does not know the reserves that wait in several groups, which watch all entries.
+    /// The leader recognizes the entries that have a reply for this node. It does not know the
+    /// reserves that wait in several groups, which watch all entries.
     pub(crate) fn is_idle(&self) -> bool {
-        let may_be_missed = {
-            let sessions = self.0.sessions.lock();
-            !sessions.outbound.has(Feature::DeferredCleanup) && sessions.may_have_waiting_client()
-        };
-        !may_be_missed && self.0.sharding.notifier.is_idle()
+        self.0.sharding.notifier.is_idle()
     }
 
     /// Asks the other nodes which tubes are unused, so that a read can hide them. If `tube` is
@@ -447,7 +441,7 @@ impl DataPlane {
     }
 
     /// Returns the beanstalkd clients of this group that have recently polled `tube` (any tube if
-    /// `None`), and whether the list was truncated. Nodes of earlier releases report no clients.
+    /// `None`), and whether the list was truncated.
     pub async fn pollers(&self, tube: Option<&TubeName>) -> (Vec<pb::Poller>, bool) {
         match self.0.running.get() {
             Some(running) => stats::collect_pollers(&self.0, running, tube).await,

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use trellis_cluster::{
     AdminError, ClusterContext, HOPS_MAX, change_reply, forward_target, no_leader_reply,
 };
-use trellis_queue::{Feature, GroupEntry, RoutingRule, RoutingTable};
+use trellis_queue::{GroupEntry, RoutingRule, RoutingTable};
 use trellis_rpc::pb::{
     self,
     group_change_request::{self, GroupChange},
@@ -133,11 +133,6 @@ pub(super) async fn route_change(
 
 async fn execute_change(context: &Arc<ClusterContext>, change: GroupChange) -> ChangeResult {
     wait_for_feature_level(context).await?;
-    if with_machine(context, |machine| machine.has(Feature::Shards)) != Some(true) {
-        return Err(AdminError::permanent(
-            "some members of this cluster do not support shards: finish the upgrade first (`trellis upgrade finish`)",
-        ));
-    }
     match change {
         GroupChange::Add(address) => add(context, &address).await,
         GroupChange::Remove(number) => remove(context, group_id(number)?).await,

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, forward_target, propose};
 use trellis_queue::{
-    Feature, GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingTable, TubeCursor,
+    GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingTable, SERVING_LEVEL, TubeCursor,
 };
 use trellis_rpc::pb::{self, adopt_reply};
 use trellis_types::{GroupId, limits, manual_link};
@@ -112,7 +112,7 @@ pub(super) async fn stranded_in_group(
     let reply = send_to_group(context, group, &request).await?;
     reply.stranded.ok_or_else(|| {
         AdminError::permanent(format!(
-            "shard {} runs a release that cannot look for stranded jobs: upgrade it, and check its status",
+            "shard {} has not looked for stranded jobs",
             group.number
         ))
     })
@@ -275,14 +275,20 @@ fn job_count(machine: &Machine) -> u64 {
     server.ready + server.reserved + server.delayed + server.buried
 }
 
-/// Waits until the cluster has a feature level. A cluster that has just been bootstrapped sets it
-/// shortly afterwards.
+/// Waits until the cluster has reached the serving level, below which `apply` may ignore changes to
+/// the groups. A cluster that has just been bootstrapped does so shortly afterwards.
 pub(super) async fn wait_for_feature_level(context: &ClusterContext) -> Result<(), AdminError> {
     let mut level = context.watch_level();
-    let result = timeout(FEATURE_LEVEL_TIMEOUT, level.wait_for(|level| *level > 0)).await;
+    let result = timeout(
+        FEATURE_LEVEL_TIMEOUT,
+        level.wait_for(|level| *level >= SERVING_LEVEL),
+    )
+    .await;
     match result {
         Ok(Ok(_)) => Ok(()),
-        _ => Err(AdminError::retryable("that cluster is still being formed")),
+        _ => Err(AdminError::retryable(
+            "that cluster is still being formed or upgraded; see `trellis health` on its nodes",
+        )),
     }
 }
 
@@ -297,21 +303,11 @@ async fn install_table(
     wait_for_feature_level(context).await?;
     let local = with_machine(context, |machine| {
         let is_new = machine.group() != number;
-        (
-            is_new,
-            machine.is_fresh(),
-            machine.routing_version(),
-            machine.feature_level(),
-        )
+        (is_new, machine.is_fresh(), machine.routing_version())
     });
-    let Some((is_new, is_fresh, version, level)) = local else {
+    let Some((is_new, is_fresh, version)) = local else {
         return Err(AdminError::retryable("this node is still starting"));
     };
-    if !Feature::Shards.is_enabled_at(level) {
-        return Err(AdminError::permanent(
-            "some members of that cluster do not support shards: finish its upgrade first",
-        ));
-    }
     if is_new && !is_fresh {
         return Err(AdminError::permanent(
             "that cluster has or had jobs: a new shard must start with empty data directories",

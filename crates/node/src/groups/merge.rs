@@ -20,7 +20,7 @@ use super::{
 #[derive(Clone, Debug)]
 pub(super) struct GroupView {
     pub(super) entry: GroupEntry,
-    /// It lists no groups if the cluster has no table, or runs a release that does not report it.
+    /// It lists no groups if the cluster has no table.
     pub(super) table: RoutingTable,
     pub(super) lineage: Lineage,
 }

@@ -6,7 +6,6 @@ use std::{collections::BTreeMap, iter, time::Duration};
 use futures::future::join_all;
 use tokio::time::{sleep_until, timeout};
 use trellis_consensus::time;
-use trellis_queue::Feature;
 use trellis_rpc::pb;
 use trellis_types::{GroupId, Timestamp};
 
@@ -25,7 +24,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(750);
 const OUTAGE_FAULT_MS: u64 = 6_000;
 
 /// Probes all nodes of the other groups and reports each round to the leader task. It probes only
-/// while this node leads, and from feature level 3.
+/// while this node leads.
 pub(crate) async fn probe_other_groups(groups: Groups) {
     let data_plane = &groups.data_plane;
     let mut tables = data_plane.0.sharding.subscribe();
@@ -43,9 +42,6 @@ pub(crate) async fn probe_other_groups(groups: Groups) {
         ) else {
             continue;
         };
-        if data_plane.with_machine(|machine| machine.has(Feature::ExcusedFaults)) != Some(true) {
-            continue;
-        }
         let others = table.groups.iter().filter(|group| group.number != home);
         let probes = others
             .flat_map(|group| iter::repeat(group.number).zip(&group.addresses))
@@ -110,16 +106,7 @@ impl ProbeHistory {
 async fn probe(groups: &Groups, group: GroupId, address: &str) -> Option<pb::ProbeReply> {
     let mut client = groups.client(group, address).ok()?;
     let reply = timeout(PROBE_TIMEOUT, client.probe(pb::ProbeRequest {})).await;
-    match reply.ok()? {
-        Ok(reply) => Some(reply.into_inner()),
-        // A node that supports only feature level 2 has no `Probe` call. It is alive, but cannot
-        // identify its incarnation.
-        Err(status) if status.code() == tonic::Code::Unimplemented => Some(pb::ProbeReply {
-            node: u64::MAX,
-            ..pb::ProbeReply::default()
-        }),
-        Err(_) => None,
-    }
+    Some(reply.ok()?.ok()?.into_inner())
 }
 
 #[cfg(test)]

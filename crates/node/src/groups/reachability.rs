@@ -141,8 +141,6 @@ async fn check_node(
     };
     let reply = match timeout(CHECK_TIMEOUT, probe).await {
         Ok(Ok(reply)) => reply.into_inner(),
-        // A node that supports only feature level 2 has no `Probe` call.
-        Ok(Err(status)) if status.code() == Code::Unimplemented => return Ok(None),
         Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
             return Err(Some(CheckFailure {
                 reason: format!(
@@ -155,7 +153,7 @@ async fn check_node(
         Ok(Err(_)) | Err(_) => return Err(None),
     };
     let cluster_id = [reply.cluster_high, reply.cluster_low];
-    let is_other_copy = cluster_id != [0, 0] && cluster_id != group.cluster_id;
+    let is_other_copy = cluster_id != group.cluster_id;
     let reason = if is_other_copy {
         format!(
             "another copy of it runs at {address}; to use that copy, run `trellis group replace {number} {address}`"

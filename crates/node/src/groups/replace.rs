@@ -87,11 +87,6 @@ pub(super) async fn replace(
              that this drops, search the logs of its nodes for \"{MERGE_LOG_MESSAGE}\""
         ));
     }
-    if is_older_shard(&target) {
-        return Ok(format!(
-            "{done}\nthe release of shard {number} does not report its placements, so check `trellis group list`"
-        ));
-    }
     Ok(match report(context, group_0, other).await {
         Ok(lines) => format!("{done}\n{}", lines.join("\n")),
         Err(error) => format!(
@@ -264,12 +259,6 @@ async fn may_be_running(context: &ClusterContext, address: &str) -> bool {
     result.is_ok_and(Reachability::may_be_running)
 }
 
-/// Whether the reply comes from a group of an older release. That reports no table, but it responds
-/// only to the groups that it lists.
-fn is_older_shard(reply: &pb::AdoptReply) -> bool {
-    reply.table.is_none() && reply.routing_version > 0
-}
-
 /// Checks that `target` is a copy of the group `number` of this sharded cluster, and has not been
 /// replaced itself.
 fn check_copy(
@@ -290,7 +279,7 @@ fn check_copy(
                 target.group
             ),
         }
-    } else if !is_older_shard(target) && !ours.is_related_to(&Lineage::remote(target)) {
+    } else if !ours.is_related_to(&Lineage::remote(target)) {
         format!(
             "the cluster at {address} is not a copy of shard {number} of this cluster, but of an unrelated one"
         )

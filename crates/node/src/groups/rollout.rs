@@ -48,12 +48,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Whether the group that sent `reply` has `table`. The version does not show that, because a group
-/// that replaces group 0 creates a version of its own. Older releases report only the version.
+/// that replaces group 0 creates a version of its own.
 fn has_table(reply: &pb::AdoptReply, table: &RoutingTable) -> bool {
-    match &reply.table {
-        Some(theirs) => *theirs == table.into(),
-        None => reply.routing_version == table.version,
-    }
+    reply.table == Some(table.into())
 }
 
 /// Sends `table` to all groups, and returns the first reason why its pending rules cannot be

@@ -3,7 +3,7 @@
 use tonic::Status;
 use trellis_cluster::{AdminError, ClusterContext, propose};
 use trellis_queue::{
-    Feature, GroupEntry, LeaderCommand, Machine, ReplacedCluster, RoutingRule, RoutingTable,
+    GroupEntry, LeaderCommand, Machine, ReplacedCluster, RoutingRule, RoutingTable,
 };
 use trellis_rpc::{
     ChannelKind, PeerChannel,
@@ -96,9 +96,7 @@ pub(super) async fn commit_replacement(
     replaced: Vec<ReplacedCluster>,
 ) -> Result<(), AdminError> {
     let mut commands = vec![LeaderCommand::SetRouting(Box::new(table))];
-    if with_machine(context, |machine| machine.has(Feature::ReplacedClusters)) == Some(true) {
-        commands.extend(replaced.into_iter().map(LeaderCommand::RecordReplaced));
-    }
+    commands.extend(replaced.into_iter().map(LeaderCommand::RecordReplaced));
     propose(context, commands)
         .await
         .map_err(AdminError::retryable)

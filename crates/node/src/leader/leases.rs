@@ -12,8 +12,8 @@
 //! expiry.
 //!
 //! When the leader suspends or ends a node's incarnation, it *revokes* the lease: it stops
-//! extending it and, from feature level 2, the same entry makes the jobs that were reserved after
-//! the expiry ready again. If a suspended node responds again, the leader proposes a *resume*.
+//! extending it and the same entry makes the jobs that were reserved after the expiry ready again.
+//! If a suspended node responds again, the leader proposes a *resume*.
 //!
 //! This is not the *node lease*, the much longer time after which an unreachable node's sessions
 //! end.

@@ -1,10 +1,9 @@
 //! Decides which incarnations are live, from their replies to the leader's pings.
 //!
-//! The *age* of an incarnation is the time since its latest reply. Below feature level 5, nothing
-//! else protects jobs from a node that replies late, so the age counts from that reply's ping.
-//! A reply is valid only if the node's applied index has reached the commit index of that ping, or
-//! the leader has seen it advance since the ping was sent. A node whose `apply` is stuck thus ages
-//! like an unreachable one.
+//! The *age* of an incarnation is the time since its latest reply. A reply is valid only if the
+//! node's applied index has reached the commit index of that ping, or the leader has seen it
+//! advance since the ping was sent. A node whose `apply` is stuck thus ages like an unreachable
+//! one.
 //!
 //! Above [`LIVE_AGE_MAX`] the incarnation is *suspended*: its blocked reserves get no jobs until it
 //! is resumed. Above the node lease it is *expired*, which ends its sessions. A leader that is new,
@@ -30,9 +29,6 @@ const PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct LivenessTracker {
     incarnations: BTreeMap<IncarnationId, Liveness>,
     last_check: Instant,
-    /// Whether an age counts from the arrival of a reply instead of from its ping, and a node that
-    /// replies has half of the node lease to apply an entry.
-    pub(crate) tolerates_delay: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +55,6 @@ impl LivenessTracker {
         Self {
             incarnations: BTreeMap::new(),
             last_check: now,
-            tolerates_delay: false,
         }
     }
 
@@ -93,11 +88,7 @@ impl LivenessTracker {
         let is_valid = applied >= committed || liveness.advanced_at >= Some(sent);
         if is_valid {
             liveness.pinged_at = liveness.pinged_at.max(sent);
-            liveness.since = if self.tolerates_delay {
-                now
-            } else {
-                liveness.pinged_at
-            };
+            liveness.since = now;
             liveness.answered = true;
             liveness.round_trip = now.saturating_duration_since(sent);
         }
@@ -176,8 +167,7 @@ impl LivenessTracker {
             });
             let elapsed = now.saturating_duration_since(liveness.since);
             // Behind a narrow link, one request of entries can take seconds.
-            let may_be_receiving = self.tolerates_delay
-                && elapsed <= node_lease / 2
+            let may_be_receiving = elapsed <= node_lease / 2
                 && liveness.heard_at.is_some_and(|at| now <= at + LIVE_AGE_MAX);
             let command = if elapsed > node_lease {
                 LeaderCommand::ExpireIncarnation(incarnation)
@@ -296,28 +286,28 @@ mod tests {
     }
 
     #[test]
-    fn age_is_measured_from_when_the_answered_ping_was_sent() {
+    fn the_age_counts_from_a_reply_and_the_delay_from_its_ping() {
         let mut fixture = Fixture::new();
         fixture.advance_to(1_000);
         // The round trip took 900 ms.
         fixture.pong(100, 5, 5);
         assert_eq!(
             fixture.liveness.age(incarnation(), fixture.now),
-            Some(Duration::from_millis(900))
+            Some(Duration::ZERO)
         );
         let delay = |now| fixture.liveness.delays(now, STEP * 2)[&NodeId(7)];
         assert_eq!(delay(fixture.now), STEP * 9);
         assert_eq!(delay(fixture.now + STEP * 5), STEP * 12);
+        assert_eq!(fixture.advance_to(2_500), []);
         assert_eq!(
-            fixture.advance_to(1_700),
+            fixture.advance_to(2_600),
             [LeaderCommand::SuspendIncarnation(incarnation())]
         );
     }
 
     #[test]
-    fn a_node_whose_replies_are_late_stays_live_from_level_5() {
+    fn a_node_whose_replies_are_late_stays_live() {
         let mut fixture = Fixture::new();
-        fixture.liveness.tolerates_delay = true;
         for second in 1..20 {
             assert_eq!(fixture.advance_to(second * 1_000), []);
             fixture.pong(second * 100, 0, 0);
@@ -325,9 +315,8 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_replies_may_wait_for_entries_from_level_5() {
+    fn a_node_that_replies_may_wait_for_entries() {
         let mut fixture = Fixture::new();
-        fixture.liveness.tolerates_delay = true;
         for second in 1..=5 {
             assert_eq!(fixture.advance_to(second * 1_000), []);
             fixture.pong(second * 1_000, 9, 0);
@@ -343,13 +332,13 @@ mod tests {
         fixture.advance_to(1_000);
         fixture.pong(900, 9, 5);
         assert_eq!(
-            fixture.advance_to(1_600),
+            fixture.advance_to(2_600),
             [LeaderCommand::SuspendIncarnation(incarnation())]
         );
         fixture.suspended = true;
-        fixture.pong(1_500, 9, 6);
+        fixture.pong(2_500, 9, 6);
         assert_eq!(
-            fixture.advance_to(1_800),
+            fixture.advance_to(2_800),
             [LeaderCommand::ResumeIncarnation(incarnation())],
             "its applied index advanced"
         );

@@ -1,10 +1,10 @@
 //! Prevents a stale reservation from reaching the client.
 //!
-//! If this node stalls, a reply with a job from another group can sit in its buffers. After a few
-//! seconds without contact, that group ends the session and may give the job to another client. If
-//! the reserve was sent more than [`TRUSTED_AGE_MAX`] ago, the router therefore delivers the job
-//! only after the group confirms that the session still has a reservation. If the session has none,
-//! the router repeats the reserve.
+//! If this node stalls, a reply with a job from another group can sit in its buffers. The job's
+//! time to run may pass meanwhile, and after a few seconds without contact, that group ends the
+//! session. Another client may then have the job. If the reserve was sent more than
+//! [`TRUSTED_AGE_MAX`] ago, the router therefore delivers the job only after the group confirms
+//! that the session still has it. Otherwise the router repeats the reserve.
 
 use std::time::{Duration, Instant};
 
@@ -13,9 +13,9 @@ use trellis_types::GroupId;
 use super::{JobAvailability, RouteState, Router, pending::Confirmation};
 use crate::SessionReply;
 
-/// How long after the request a reservation in another group is certain to outlast a broken link.
-/// It must be shorter than the grace period in `link::server`.
-const TRUSTED_AGE_MAX: Duration = Duration::from_secs(2);
+/// How long after the request a reservation in another group cannot have expired. This is the
+/// shortest time to run, and must be shorter than the grace period in `link::server`.
+const TRUSTED_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The delay before a group that could not confirm a reservation is polled again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -30,7 +30,11 @@ impl Router {
         reply: SessionReply,
         now: Instant,
     ) {
-        if group != self.home && matches!(reply, SessionReply::Reserved { .. }) {
+        if group != self.home
+            && let SessionReply::Reserved { job, .. } = reply
+        {
+            // An earlier reservation of this job has ended, but the new one would confirm it.
+            self.retry_withheld(|withheld| withheld.properties().reserved == Some(job), now);
             self.slots[index].state = RouteState::Confirming(Confirmation {
                 group,
                 reply,
@@ -57,7 +61,8 @@ impl Router {
             .entry(confirmation.group)
             .or_insert(now);
         if confirmation.poll_number.is_none() && confirmation.next_poll <= now {
-            confirmation.poll_number = Some(self.poll(confirmation.group, Vec::new(), false));
+            let job = confirmation.reply.properties().reserved;
+            confirmation.poll_number = Some(self.poll_job(confirmation.group, job));
         }
         RouteState::Confirming(confirmation)
     }
@@ -80,18 +85,26 @@ impl Router {
                 confirmation.poll_number = None;
                 confirmation.next_poll = now + RETRY_DELAY;
             }
-            Some(availability) if availability.has_reservations => {
+            // The jobs of later requests are lost too.
+            Some(availability) if !availability.has_reservations => {
+                self.retry_withheld(|_| true, now);
+            }
+            Some(availability) if availability.has_lost_job => {
+                self.slots[0].state = self.retry_or_fail(&self.slots[0], now);
+            }
+            Some(_) => {
                 let reply = std::mem::replace(&mut confirmation.reply, SessionReply::TimedOut);
                 self.slots[0].state = self.finish(0, reply);
             }
-            // This also concerns later requests. Otherwise a job that the first one gets on its
-            // retry would confirm their lost jobs.
-            Some(_) => {
-                for index in 0..self.slots.len() {
-                    if matches!(self.slots[index].state, RouteState::Confirming(_)) {
-                        self.slots[index].state = self.retry_or_fail(&self.slots[index], now);
-                    }
-                }
+        }
+    }
+
+    /// Repeats the requests whose withheld reply has a job that `is_lost`.
+    fn retry_withheld(&mut self, is_lost: impl Fn(&SessionReply) -> bool, now: Instant) {
+        for index in 0..self.slots.len() {
+            if matches!(&self.slots[index].state, RouteState::Confirming(withheld) if is_lost(&withheld.reply))
+            {
+                self.slots[index].state = self.retry_or_fail(&self.slots[index], now);
             }
         }
     }

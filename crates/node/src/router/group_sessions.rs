@@ -121,6 +121,21 @@ impl Router {
 
     /// Sends a poll, which replaces the previous one in that group, and returns its number.
     pub(super) fn poll(&mut self, group: GroupId, tubes: Vec<TubeName>, long_poll: bool) -> u64 {
+        self.send_poll(group, tubes, long_poll, None)
+    }
+
+    /// Asks `group` whether the client still has `job`, and returns the number of the poll.
+    pub(super) fn poll_job(&mut self, group: GroupId, job: Option<JobId>) -> u64 {
+        self.send_poll(group, Vec::new(), false, job)
+    }
+
+    fn send_poll(
+        &mut self,
+        group: GroupId,
+        tubes: Vec<TubeName>,
+        long_poll: bool,
+        reserved_job: Option<JobId>,
+    ) -> u64 {
         self.open(group);
         self.last_poll_number += 1;
         let number = self.last_poll_number;
@@ -133,6 +148,7 @@ impl Router {
             number,
             tubes,
             long_poll,
+            reserved_job,
         };
         self.actions.push(RouterAction::Control(group, poll));
         number

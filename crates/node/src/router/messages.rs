@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
-use trellis_types::{GroupId, Priority};
+use trellis_types::{GroupId, JobId, Priority};
 
 use crate::{ClientRights, CloseReason, SessionReply, SessionRequest};
 
@@ -18,8 +18,11 @@ pub(crate) struct JobAvailability {
     /// One of those reservations expires within a second, so a reserve may get `DEADLINE_SOON`.
     pub(crate) deadline_soon: bool,
     /// The session's node is draining, and waits for those reservations to end. It hands out no
-    /// job, so `ready` is `None`. Releases before 0.8.0 never set this.
+    /// job, so `ready` is `None`.
     pub(crate) refuses_reserves: bool,
+    /// The reservation of the poll's `reserved_job` has ended. Releases before 0.9.0 never set
+    /// this.
+    pub(crate) has_lost_job: bool,
     /// The version of the group's routing table.
     pub(crate) version: u64,
 }
@@ -36,6 +39,8 @@ pub(crate) enum GroupRequest {
         number: u64,
         tubes: Vec<trellis_types::TubeName>,
         long_poll: bool,
+        /// A job whose reservation the response confirms or denies.
+        reserved_job: Option<JobId>,
     },
     /// Cancels the latest poll.
     CancelPoll,

@@ -209,7 +209,7 @@ impl Router {
             | Request::PeekDelayed
             | Request::PeekBuried
             | Request::Kick { .. } => send_to(self.table.owner(&self.used)),
-            // The tube's owner may run a release that would refuse this.
+            // The reply does not depend on the tube, so its owner need not be asked.
             Request::StatsTube(tube)
                 if self
                     .rights

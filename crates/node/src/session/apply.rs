@@ -1,10 +1,10 @@
 //! Turns the events of an applied log entry into replies for this node's sessions (design 5.4).
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use trellis_consensus::BodyStore;
 use trellis_queue::{
-    BatchStatus, CommandReply, CommandStatus, Event, Feature, Machine, managed::ManagedReply,
+    BatchStatus, CommandReply, CommandStatus, Event, Machine, managed::ManagedReply,
 };
 use trellis_types::{ConnectionId, IncarnationId, JobId, SessionId, Timestamp, TubeName};
 use trellis_wire::beanstalk::Request;
@@ -15,7 +15,7 @@ use super::{
     pipeline::{RequestState, RevokeOutcome},
 };
 use crate::{
-    CloseReason, DeliveredMessage, ResumedSession, SessionReply, SessionRequest,
+    CloseReason, DeliveredMessage, Reservation, ResumedSession, SessionReply, SessionRequest,
     throttle::is_other_work_recent,
 };
 
@@ -34,7 +34,6 @@ impl SessionTable {
     /// in log order.
     pub(crate) fn on_entry_applied(&mut self, events: &[Event], entry: &AppliedEntry<'_>) {
         let now = entry.now;
-        self.sync_feature_level(entry.machine);
         self.delivery.on_entry_applied(entry.term, entry.machine);
         self.sync_cleanup_policy(entry.machine);
         for event in events {
@@ -243,7 +242,6 @@ impl SessionTable {
                 _ => None,
             };
             if let Some(job) = reserved_job
-                && self.outbound.has(Feature::DeliveryLeases)
                 && (session.has_hung_up || session.reply_queue.has_hung_up())
             {
                 session.on_job_after_hang_up(index, job);
@@ -270,7 +268,8 @@ impl SessionTable {
     /// lease does not cover it.
     ///
     /// If their reservation has already ended on the nodes that are up to date, another worker may
-    /// be running them. The session is then closed, unless that would end other jobs (design 6.5).
+    /// be running them. The session is then closed (design 6.5). If that would end other messages
+    /// of a pull's session, its caller leaves out the late ones instead (design 7.15).
     fn complete(
         &mut self,
         id: ConnectionId,
@@ -279,27 +278,30 @@ impl SessionTable {
         command_reply: &CommandReply,
         machine: &Machine,
     ) {
+        let Phase::Open(incarnation) = self.phase else {
+            return;
+        };
+        let holder = SessionId {
+            incarnation,
+            connection: id,
+        };
+        self.track_unsent(&reply, holder, machine);
         let Some(session) = self.sessions.get_mut(&id) else {
             return;
         };
         if session.rights.is_some()
             && let SessionReply::Reserved { job, .. } = &reply
-            && let Phase::Open(incarnation) = self.phase
         {
-            let holder = SessionId {
-                incarnation,
-                connection: id,
-            };
             self.held_jobs.insert(*job, holder, machine);
         }
-        let had_jobs = session.may_have_jobs();
+        let has_other_messages =
+            matches!(reply, SessionReply::Pulled(_)) && session.may_have_jobs();
         session.complete(index, reply);
-        let job = first_delivered_job(command_reply);
-        let Some(job) = job.filter(|_| self.outbound.has(Feature::DeliveryLeases)) else {
+        let Some(job) = first_delivered_job(command_reply) else {
             return;
         };
         let times = self.delivery.behind_at.zip(machine.deadline(job));
-        if !had_jobs && times.is_some_and(|((_, now), deadline)| deadline < now) {
+        if !has_other_messages && times.is_some_and(|((_, now), deadline)| deadline < now) {
             session.withhold(index, DeliveryLease::NEVER);
             session.collect_replies();
             self.close(id, Some(CloseReason::Fenced));
@@ -398,6 +400,13 @@ fn to_session_reply(command_reply: &CommandReply, entry: &AppliedEntry<'_>) -> S
             body: bodies
                 .pin_body(*job, *body_bytes)
                 .without_trailer(*trailer_bytes),
+            reservation: match entry.machine.deadline(*job) {
+                Some(deadline) => {
+                    let left = Duration::from_millis(deadline.ms_since(entry.machine.now()));
+                    Reservation::until(entry.now + left)
+                }
+                None => Reservation::default(),
+            },
         },
         CommandReply::DeadlineSoon => SessionReply::DeadlineSoon,
         CommandReply::TimedOut => SessionReply::TimedOut,

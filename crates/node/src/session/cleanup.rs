@@ -6,14 +6,14 @@
 
 use std::time::Instant;
 
-use trellis_queue::{Feature, Machine};
+use trellis_queue::Machine;
 use trellis_types::TubeName;
 
 use super::{SessionTable, pipeline::SessionState, tube_refs::IDLE_TIMEOUT};
 
 impl SessionTable {
     fn defers_cleanup(&self) -> bool {
-        self.outbound.has(Feature::DeferredCleanup) && !self.shutting_down
+        !self.shutting_down
     }
 
     /// Decides from the state machine whether cleanup may be deferred.

@@ -4,7 +4,6 @@
 //! node's lease expired, on the assumption that no client has seen them. The node makes this true:
 //! it withholds a reply that delivers a job until its lease covers the term and timestamp of the
 //! entry that reserved the job. The leader's pings extend the lease. No local clock is involved.
-//! Below feature level 2, nothing is revoked or withheld.
 //!
 //! The leader's side is in `leader/leases.rs`. See design 7.9 and ADR 0008.
 

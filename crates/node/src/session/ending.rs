@@ -3,7 +3,6 @@
 
 use std::time::Instant;
 
-use trellis_queue::Feature;
 use trellis_types::{ConnectionId, limits};
 
 use super::{SessionKind, SessionTable, batches::PendingItem, tube_refs::TubeRefKind};
@@ -79,7 +78,7 @@ impl SessionTable {
     /// Returns whether reservations are orphaned, rather than released, when the cluster ends a
     /// session.
     pub(crate) fn orphans_reservations(&self) -> bool {
-        self.outbound.has(Feature::OrphanedReservations) && self.orphan_ms > 0
+        self.orphan_ms > 0
     }
 
     fn end_session(&mut self, id: ConnectionId, reason: Option<CloseReason>, cause: EndCause) {

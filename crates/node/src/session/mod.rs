@@ -45,6 +45,7 @@ mod effects;
 mod ending;
 mod failed_pulls;
 mod held_jobs;
+mod lost_jobs;
 #[cfg(feature = "model")]
 pub(crate) mod model;
 mod outbound;
@@ -60,6 +61,7 @@ mod table;
 pub(crate) mod tests;
 mod timeouts;
 mod tube_refs;
+mod unsent_jobs;
 mod workers;
 
 pub(crate) use apply::AppliedEntry;

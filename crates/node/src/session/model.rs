@@ -456,7 +456,6 @@ impl Clone for ModelSessionTable {
         let mut outbound = copy.table.outbound;
         outbound.batches = old.outbound.batches.clone();
         outbound.tubes = old.outbound.tubes.clone();
-        outbound.level = old.outbound.level;
         // A struct literal, so that a new field of the table does not compile until it is copied
         // here.
         copy.table = SessionTable {
@@ -465,6 +464,7 @@ impl Clone for ModelSessionTable {
             last_connection_id: old.last_connection_id,
             outbound,
             held_jobs: super::held_jobs::HeldJobs::default(),
+            unsent_jobs: super::unsent_jobs::UnsentJobs::default(),
             counters: old.counters,
             metrics: old.metrics.clone(),
             failed_pulls: old.failed_pulls.clone(),

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Instant};
 
 use trellis_limits::Budget;
-use trellis_queue::Feature;
 use trellis_types::{ConnectionId, TubeName};
 
 use super::{
@@ -23,8 +22,6 @@ pub(crate) struct Outbound {
     /// The body pool. The commands of closed sessions are charged to it.
     pub(crate) budget: Budget,
     pub(crate) storage_shares: Arc<StorageShares>,
-    /// The cluster's feature level, as of the last entry or snapshot.
-    pub(super) level: u32,
 }
 
 impl Outbound {
@@ -51,12 +48,7 @@ impl Outbound {
             tubes: TubeRefs::default(),
             budget,
             storage_shares: Arc::default(),
-            level: 0,
         }
-    }
-
-    pub(crate) fn has(&self, feature: Feature) -> bool {
-        feature.is_enabled_at(self.level)
     }
 
     /// Adds the deferred items to a batch now.
@@ -98,17 +90,15 @@ impl Outbound {
     }
 
     /// Like [`Self::remove_tube_ref`], for a session that the cluster has ended. Its client is
-    /// expected to reconnect, so the tube's pause is kept if the feature level allows it.
+    /// expected to reconnect, so the tube's pause is kept .
     pub(crate) fn abandon_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind) {
         if !(self.tubes.remove(tube, kind) || self.tubes.stop_keeping(tube)) {
             return;
         }
-        if self.has(Feature::KeptPauses) {
-            let pending = PendingItem::KeepPause(tube.clone());
-            let bytes = INTERNAL_ITEM_BYTES + tube.as_str().len();
-            self.batches
-                .push(&internal_item(&pending), pending, None, bytes);
-        }
+        let pending = PendingItem::KeepPause(tube.clone());
+        let bytes = INTERNAL_ITEM_BYTES + tube.as_str().len();
+        self.batches
+            .push(&internal_item(&pending), pending, None, bytes);
         self.submit_tube_ref(tube.clone(), false, None, None);
     }
 

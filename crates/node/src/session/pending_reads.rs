@@ -17,7 +17,7 @@ impl SessionTable {
             && let Some(index) = session.slot_index(read.slot)
             && matches!(session.slots[index].state, RequestState::Reading)
         {
-            session.hide_foreign_tubes(&mut reply, &self.outbound);
+            session.hide_foreign_tubes(&mut reply);
             session.slots[index].state = RequestState::Done(reply);
             self.remove_active_read(read);
             self.drive(read.connection, now, None);

@@ -48,11 +48,11 @@ impl SessionTable {
             tube: job.tube,
         });
         match self.sessions.get(&read.connection).zip(location) {
-            Some((session, job)) if session.authorize_job(&job, &self.outbound, &self.metrics) => {
+            Some((session, job)) if session.authorize_job(&job, &self.metrics) => {
                 self.pass_check(read, now);
             }
-            Some((session, job)) if session.delays_refusal(&job, &self.outbound) => return true,
-            Some((session, job)) if session.sees_job(&job, &self.outbound) => {
+            Some((session, job)) if session.delays_refusal(&job) => return true,
+            Some((session, job)) if session.sees_job(&job) => {
                 self.refuse_job(read, now);
             }
             _ => self.fail_check(read, SessionReply::NotFound, now),

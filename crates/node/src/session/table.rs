@@ -20,6 +20,7 @@ use super::{
     held_jobs::HeldJobs,
     pipeline::{DriveContext, DriveOutcome, SessionState},
     tube_refs::TubeRefKind,
+    unsent_jobs::UnsentJobs,
 };
 use crate::{
     CloseReason, Counters, NodeMetrics, SessionRequest, drain_policy::ClientDrain,
@@ -53,6 +54,7 @@ pub(crate) struct SessionTable {
     pub(crate) counters: Counters,
     pub(crate) metrics: NodeMetrics,
     pub(crate) held_jobs: HeldJobs,
+    pub(super) unsent_jobs: UnsentJobs,
     pub(super) failed_pulls: FailedPulls,
     /// The queues in which a pull with an idempotency key leased messages that its client never
     /// received, because the session ended first. They stay here until they are reported as
@@ -116,6 +118,7 @@ impl SessionTable {
             counters: Counters::default(),
             metrics: NodeMetrics::default(),
             held_jobs: HeldJobs::default(),
+            unsent_jobs: UnsentJobs::default(),
             failed_pulls: FailedPulls::default(),
             undelivered_message_queues: BTreeSet::new(),
             drain_mode: false,
@@ -170,14 +173,8 @@ impl SessionTable {
         }
     }
 
-    /// Enables the session features that the cluster's feature level has.
-    pub(crate) fn sync_feature_level(&mut self, machine: &Machine) {
-        self.outbound.level = machine.feature_level();
-    }
-
     /// Handles a snapshot that has replaced this node's state (design 5.9).
     pub(crate) fn on_snapshot_installed(&mut self, machine: &Machine) {
-        self.sync_feature_level(machine);
         self.delivery.sync_with_machine(machine);
         match self.phase {
             Phase::Fenced => {}
@@ -447,18 +444,6 @@ impl SessionTable {
             Phase::Open(incarnation) if self.delivery.is_running(now) => Some(incarnation),
             _ => None,
         }
-    }
-
-    /// Returns whether a session may be waiting for a reply. A node with many sessions is assumed
-    /// to have one, because this is called often and must be cheap.
-    pub(crate) fn may_have_waiting_client(&self) -> bool {
-        const SESSIONS_SCANNED_MAX: usize = 64;
-        !self.outbound.batches.inflight.is_empty()
-            || self.sessions.len() > SESSIONS_SCANNED_MAX
-            || self
-                .sessions
-                .values()
-                .any(|session| !session.slots.is_empty())
     }
 
     pub(super) fn wake_forwarder_if_ready(&mut self) {

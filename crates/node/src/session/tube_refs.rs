@@ -10,7 +10,6 @@
 //!
 //! A tube that is used again in time keeps its counters. In these cases, an idle reference is
 //! cleared at once:
-//! - Below feature level 4, because nodes of earlier releases would list the tube.
 //! - If the tube was paused, because its pause must end with it.
 //! - If the cluster is short of tubes, because a new tube might be refused.
 //!

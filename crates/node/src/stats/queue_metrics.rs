@@ -132,14 +132,6 @@ impl QueueMetrics {
         queue.map(|queue| queue.total).unwrap_or_default()
     }
 
-    /// Returns the mean time that a queue's workers need for a message: recently if any has
-    /// finished then, otherwise since this node started, and one second if that is unknown too.
-    pub fn run_time_ms(&self, tube: TubeId, now: Timestamp) -> u64 {
-        let mean = |times: Times| times.run.sum_ms.checked_div(times.run.count());
-        let known = mean(self.recent(tube, now)).or_else(|| mean(self.total(tube)));
-        known.unwrap_or(1_000)
-    }
-
     /// Returns the durations of a queue in the last five to ten minutes.
     pub fn recent(&self, tube: TubeId, now: Timestamp) -> Times {
         let mut sum = Times::default();

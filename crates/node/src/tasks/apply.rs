@@ -24,11 +24,9 @@ pub struct DataPlaneObserver {
     /// gets one write per round.
     effects: Effects,
     puts_refused: bool,
-    level: u32,
-    /// Whether a session with restricted rights may currently hold a reserved job. While this is
-    /// false, applied entries need not be checked for ended reservations, which saves locking the
-    /// session table.
-    has_held_jobs: bool,
+    /// While this is false, applied entries need not be checked for ended reservations, which saves
+    /// locking the session table.
+    tracks_jobs: bool,
 }
 
 impl DataPlaneObserver {
@@ -37,8 +35,7 @@ impl DataPlaneObserver {
             context,
             effects: Effects::default(),
             puts_refused: false,
-            level: 0,
-            has_held_jobs: false,
+            tracks_jobs: false,
         }
     }
 
@@ -50,14 +47,6 @@ impl DataPlaneObserver {
         if refused != self.puts_refused {
             self.puts_refused = refused;
             self.context.sessions.lock().puts_refused = refused;
-        }
-    }
-
-    /// Passes a new feature level to the session table, which sees only the entries with events.
-    fn sync_feature_level(&mut self, machine: &Machine) {
-        let level = machine.feature_level();
-        if std::mem::replace(&mut self.level, level) != level {
-            self.context.sessions.lock().sync_feature_level(machine);
         }
     }
 
@@ -76,12 +65,8 @@ impl DataPlaneObserver {
 impl ApplyObserver for DataPlaneObserver {
     fn on_changes(&mut self, changes: &[Change], machine: &Machine) {
         self.context.storage_shares.on_changes(changes, machine);
-        if self.has_held_jobs {
-            self.context
-                .sessions
-                .lock()
-                .held_jobs
-                .remove_ended(changes, machine);
+        if self.tracks_jobs {
+            self.context.sessions.lock().on_changes(changes, machine);
         }
     }
 
@@ -93,7 +78,6 @@ impl ApplyObserver for DataPlaneObserver {
         machine: &Machine,
     ) {
         self.sync_puts_refused(machine);
-        self.sync_feature_level(machine);
         self.sync_routing_table(machine);
         // A starting node replays old entries, which must not be counted or logged again. It is
         // neither the leader nor open at that point.
@@ -145,7 +129,7 @@ impl ApplyObserver for DataPlaneObserver {
             now,
         };
         sessions.on_entry_applied(&outcome.events, &entry);
-        self.has_held_jobs = !sessions.held_jobs.is_empty();
+        self.tracks_jobs = sessions.tracks_jobs();
         self.effects.merge(sessions.take_effects());
     }
 
@@ -168,7 +152,6 @@ impl ApplyObserver for DataPlaneObserver {
     fn on_state_replaced(&mut self, machine: &Machine, _: Option<Position>) {
         self.context.storage_shares.on_state_replaced(machine);
         self.sync_puts_refused(machine);
-        self.sync_feature_level(machine);
         self.sync_routing_table(machine);
         let mut sessions = self.context.sessions.lock();
         sessions.on_snapshot_installed(machine);

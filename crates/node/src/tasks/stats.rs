@@ -135,18 +135,10 @@ pub(crate) async fn query_members(
             return Err(member.name);
         }
         let reply = running.peers.fetch_counters(member.id, request.clone());
-        let Ok(Ok(mut reply)) = tokio::time::timeout(timeout, reply).await else {
+        let Ok(Ok(reply)) = tokio::time::timeout(timeout, reply).await else {
             return Err(member.name);
         };
         if !request.totals.is_empty() {
-            if reply.totals.is_empty() {
-                // Release 0.2.0 reports only the counters of its current process.
-                reply.totals.push(pb::NodeTotals {
-                    node: member.id.0,
-                    commands: reply.commands.clone(),
-                    connections: reply.connections_total,
-                });
-            }
             context.totals.lock().merge(&reply.totals);
         }
         context.refused_reports.lock().merge(&reply.refused_reports);

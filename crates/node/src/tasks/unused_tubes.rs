@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::timeout;
-use trellis_queue::{Feature, Machine};
+use trellis_queue::Machine;
 use trellis_rpc::pb::{self, idle_references_reply::Reference};
 use trellis_types::{IncarnationId, TubeName};
 
@@ -92,7 +92,6 @@ async fn catch_up(context: &NodeContext, running: &RunningParts) -> bool {
 /// if `None`. Suspended and lagging ones are omitted, because they are unlikely to respond in time.
 fn owners_to_ask(machine: &Machine, tube: Option<&TubeName>) -> Vec<IncarnationId> {
     let mut owners = match tube {
-        _ if !machine.has(Feature::DeferredCleanup) => Vec::new(),
         Some(tube) => machine.references_keeping(tube).unwrap_or(&[]).to_vec(),
         None => machine.incarnations_keeping_tubes(),
     };

@@ -156,11 +156,10 @@ async fn a_ttr_continues_through_an_election() {
     cluster.shutdown().await;
 }
 
-/// A lagging node may report a reservation after it has expired and the job has been deleted,
-/// because replies follow the order of the log. The client's commands for that job then have no
-/// effect.
+/// A lagging node may apply a reservation after it has expired and the job has been deleted.
+/// Replies follow the order of the log, so the node can only close the session.
 #[tokio::test(start_paused = true)]
-async fn a_reservation_that_a_lagging_node_reports_too_late_has_no_effect() {
+async fn a_lagging_node_does_not_report_a_reservation_that_has_ended() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
@@ -183,13 +182,9 @@ async fn a_reservation_that_a_lagging_node_reports_too_late_has_no_effect() {
         "nothing has reached the lagging node"
     );
     cluster.heal();
-    assert_eq!(
-        lagging.receive().await,
-        "reserved 1 x",
-        "the job was reserved before it was deleted"
-    );
-    lagging.send([delete(1), POLL]);
-    assert_eq!(lagging.receive_many(2).await, ["NotFound", "TimedOut"]);
+    assert_eq!(lagging.receive().await, "closed: Fenced");
+    worker.send([delete(1), POLL]);
+    assert_eq!(worker.receive_many(2).await, ["NotFound", "TimedOut"]);
     cluster.wait_for_convergence().await;
     cluster.shutdown().await;
 }

@@ -25,7 +25,7 @@ async fn cluster_with_queue() -> Cluster {
 /// Creates a queue `mail` that retries a failed message once, without a delay.
 async fn with_queue(cluster: Cluster) -> Cluster {
     let leader = cluster.leader().await;
-    let level = LeaderCommand::Set(Setting::FeatureLevel(2));
+    let level = LeaderCommand::Set(Setting::FeatureLevel(trellis_queue::FEATURE_LEVEL));
     let raised = cluster.node(leader).data_plane.propose(vec![level]).await;
     raised.expect("the node is the leader");
     let policy = Policy {

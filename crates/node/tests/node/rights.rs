@@ -1,5 +1,5 @@
-//! Tests of restricted beanstalkd clients: changes of their rights, the limit on their number of
-//! tubes, and the required feature level.
+//! Tests of restricted beanstalkd clients: changes of their rights, and the limit on their number
+//! of tubes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,14 +11,11 @@ use trellis_harness::{
     nodes::Cluster,
 };
 use trellis_node::{ClientRights, DataPlane};
-use trellis_queue::{FEATURE_LEVEL, Feature, LeaderCommand, Machine, Setting};
+use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Machine, Setting};
 use trellis_types::{JobId, Priority, ResumeRequest, Seconds, SessionKey};
 use trellis_wire::beanstalk::Request;
 
-use crate::{
-    shards::{job_of, join_groups, two_groups},
-    upgrade::write_dir_at_level,
-};
+use crate::shards::{job_of, two_groups};
 
 pub(crate) const REFUSED: &str = "Invalid(UnknownCommand)";
 pub(crate) const ONLY_DEFAULT: &str = r#"Tubes([TubeName("default")])"#;
@@ -340,29 +337,4 @@ fn a_prefix_gets_a_quarter_of_the_tubes() {
             "using mail-1"
         );
     });
-}
-
-#[test]
-fn a_shard_below_the_feature_level_grants_nothing() {
-    let far = Cluster::new(&["a"]);
-    write_dir_at_level(&far, "a", Feature::ClientRights.level() - 1);
-    let (near, far) = join_groups(far, &["a"]);
-    for (cluster, name) in [(&near, "home"), (&far, "a")] {
-        cluster.block_on(name, async {
-            let node = cluster.node(name);
-            let job = put_into(node.data_plane(), "far").await;
-            let client = restricted(node.data_plane(), &["admin"]);
-            client.send([
-                Request::Use(tube("far")),
-                Request::Watch(tube("far")),
-                put("x"),
-                RESERVE,
-                Request::Delete(job),
-            ]);
-            assert_eq!(
-                client.receive_many(5).await[2..],
-                [REFUSED, REFUSED, "NotFound"]
-            );
-        });
-    }
 }

@@ -16,11 +16,7 @@ const CLOSED: &str = "closed: Drained";
 
 /// Starts group 0 with the node `home`, and group 1 with `names`. Group 1 owns the tubes `far*`.
 pub(crate) fn two_groups(names: &[&str]) -> (Cluster, Cluster) {
-    join_groups(Cluster::new(names), names)
-}
-
-/// As [`two_groups`], with hosts for group 1 that the test has prepared.
-pub(crate) fn join_groups(mut far: Cluster, names: &[&str]) -> (Cluster, Cluster) {
+    let mut far = Cluster::new(names);
     let mut near = Cluster::new(&["home"]);
     near.start_all();
     far.start_all();

@@ -1,16 +1,15 @@
-//! Tests that a cluster created by an older version keeps its feature level until the upgrade is
-//! finished.
+//! Tests of the data and the peers of old releases.
 
 use tokio::{runtime::Builder, time::timeout};
 use trellis_cluster::{Identity as _, IdentityChange};
 use trellis_consensus::{Consensus, ConsensusSettings, Member, Payload, testing::LocalNetwork};
 use trellis_harness::{Timers, WAIT_TIMEOUT, nodes::Cluster};
-use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Setting};
+use trellis_queue::{LeaderCommand, SERVING_LEVEL, Setting};
 use trellis_rpc::{ClusterId, codec::encode_leader_command};
 use trellis_types::Timestamp;
 
 /// Writes the data directory of a single-node cluster at this feature level to the host `name`.
-pub(crate) fn write_dir_at_level(cluster: &Cluster, name: &str, level: u32) {
+fn write_dir_at_level(cluster: &Cluster, name: &str, level: u32) {
     let dir = cluster.dir(name);
     let id = dir.identity.get().node;
     dir.identity
@@ -64,69 +63,64 @@ pub(crate) fn write_dir_at_level(cluster: &Cluster, name: &str, level: u32) {
 }
 
 #[test]
-fn an_upgraded_cluster_keeps_its_level_until_the_upgrade_is_finished() {
+fn a_cluster_raises_itself_to_the_serving_level_before_it_accepts_clients() {
     let mut cluster = Cluster::new(&["n1"]);
     write_dir_at_level(&cluster, "n1", 1);
     cluster.add_joining_host("n2", &["n1"]);
     cluster.start_all();
-    cluster.wait_ready(&["n1", "n2"]);
-    let leader = cluster.wait_leader(&["n1", "n2"]);
-    let follower = if leader == "n1" { "n2" } else { "n1" };
-
-    let upgrade = cluster.wait("everybody is known to be ready", |cluster| {
-        let status = cluster.status(follower);
-        assert_eq!(status.feature_level, 1);
-        status.upgrade.filter(|upgrade| upgrade.behind.is_empty())
-    });
-    assert_eq!(upgrade.level, FEATURE_LEVEL);
-    assert!(upgrade.rises_in_s.is_some_and(|left| left > 86_000));
-
-    let members = cluster.node(follower).cluster().clone();
-    let result = cluster.block_on(follower, members.finish_upgrade());
-    assert!(result.is_ok_and(|result| result.contains("is finished")));
     for name in ["n1", "n2"] {
-        cluster.wait("the new level", |cluster| {
-            let status = cluster.status(name);
-            (status.feature_level == FEATURE_LEVEL && status.upgrade.is_none()).then_some(())
+        cluster.wait("open listeners", |cluster| {
+            cluster.status(name).doors_open.then_some(())
         });
+        assert_eq!(cluster.status(name).feature_level, SERVING_LEVEL, "{name}");
     }
-    let again = cluster.block_on(follower, members.finish_upgrade());
-    assert!(again.is_ok_and(|result| result.contains("nothing to finish")));
+    cluster.put("n2", "job");
+}
+
+/// Asserts that `name` stops because `peer` runs 0.7.0, and has not taken part in Raft.
+fn assert_refuses_old_peer(cluster: &Cluster, name: &str, peer: &str) {
+    let members = cluster.node(name).cluster().clone();
+    let message = cluster.block_on(name, members.stopped()).to_string();
+    for part in [
+        &format!("{peer} runs Trellis 0.7.0"),
+        "upgrade the cluster to 0.8.0 first",
+        "stop all nodes",
+    ] {
+        assert!(message.contains(part), "{message}");
+    }
+    assert!(!members.has_participated());
 }
 
 #[test]
-fn the_level_does_not_rise_while_a_member_is_draining_or_down() {
+fn a_member_does_not_start_beside_an_old_peer() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::with_timers(&["n1"], Timers::Tolerant);
-    write_dir_at_level(&cluster, "n1", 1);
-    cluster.add_joining_host("n2", &["n1"]);
-    cluster.add_joining_host("n3", &["n1"]);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
-    cluster.wait_voters("n1", 3);
-    let assert_refused = |cluster: &Cluster, cause: &str| {
-        for name in ["n1", "n2"] {
-            let members = cluster.node(name).cluster().clone();
-            let finish = cluster.block_on(name, members.finish_upgrade()).map(drop);
-            let request = cluster.block_on(name, members.require_level(2));
-            for result in [finish, request] {
-                let reason = result.expect_err("a refusal").reason;
-                assert!(reason.contains(cause), "{reason}");
-            }
-        }
-    };
 
-    let leaving = cluster.node("n3").cluster().clone();
-    cluster.block_on("n3", async move { leaving.drain().await });
-    assert_refused(&cluster, "n3 is draining");
+    // The running nodes tolerate an old peer, which lets the test add one.
+    let current = std::mem::replace(&mut cluster.version, "0.7.0");
     cluster.kill("n3");
-    assert_refused(&cluster, "n3 is unreachable");
-
     cluster.start("n3");
     cluster.wait_ready(&all);
-    assert_eq!(cluster.status("n1").feature_level, 1);
-    let members = cluster.node("n1").cluster().clone();
-    let result = cluster.block_on("n1", members.finish_upgrade());
-    assert!(result.is_ok(), "{result:?}");
-    assert_eq!(cluster.status("n1").feature_level, FEATURE_LEVEL);
+
+    cluster.version = current;
+    cluster.kill("n2");
+    cluster.start("n2");
+    assert_refuses_old_peer(&cluster, "n2", "n3");
+}
+
+#[test]
+fn a_new_node_does_not_join_an_old_cluster() {
+    let mut cluster = Cluster::new(&["n1"]);
+    let current = std::mem::replace(&mut cluster.version, "0.7.0");
+    cluster.start_all();
+    cluster.wait_ready(&["n1"]);
+
+    cluster.version = current;
+    cluster.add_joining_host("n2", &["n1"]);
+    cluster.start("n2");
+    assert_refuses_old_peer(&cluster, "n2", "n1");
+    assert_eq!(cluster.status("n1").members.len(), 1);
+    assert_eq!(cluster.dir("n2").identity.get().cluster, None);
 }

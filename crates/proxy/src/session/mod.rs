@@ -48,6 +48,10 @@ const SILENCE_MAX: Duration = Duration::from_millis(HEARTBEAT_INTERVAL_MS * 5 / 
 /// the silence within 4 s, and only then lets the worker take over its job.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(3);
 
+/// How long a session that has found a better node waits for the replies to its writes. A slow node
+/// keeps sending heartbeats, so nothing else would limit the wait.
+const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// No further command is sent while the client has this many bytes of replies to read.
 const UNREAD_REPLY_BYTES_MAX: usize = 64 * 1024;
 
@@ -149,6 +153,8 @@ pub(crate) struct Session {
     link: Link,
     /// The current node is draining or slow.
     must_leave: bool,
+    /// Set while a better node is ready: when the session moves even if writes are unanswered.
+    leave_at: Option<Instant>,
     /// The number of attempts to resume the session.
     generation: u64,
     /// See [`FRUITLESS_MOVES_MAX`].
@@ -187,6 +193,7 @@ impl Session {
             early_reply_count: 0,
             hidden_replies: 0,
             must_leave: node.is_slow,
+            leave_at: None,
             node,
             link: Link::Active,
             generation: 0,
@@ -435,7 +442,7 @@ impl Session {
         if self.fruitless_moves > FRUITLESS_MOVES_MAX {
             self.finish(Err(Failure::ClosedRepeatedly));
         }
-        self.must_leave = welcome.is_slow;
+        (self.must_leave, self.leave_at) = (welcome.is_slow, None);
         self.requests.set_body_bytes_max(welcome.body_bytes_max);
         self.node = welcome;
         self.shutdown.has_canceled_reserve = false;
@@ -497,6 +504,9 @@ impl Session {
         let has_failed = self.has_failed(now);
         let can_move = self.can_move();
         let is_leaving = self.must_leave && self.link == Link::Active && can_move;
+        self.leave_at = (is_leaving && has_other_node)
+            .then(|| self.leave_at.unwrap_or(now + LAST_WRITES_TIMEOUT));
+        let is_overdue = self.leave_at.is_some_and(|at| now >= at);
 
         self.decode_next();
         self.advance_shutdown(now);
@@ -529,7 +539,7 @@ impl Session {
             // could not be repeated.
             None if has_other_node
                 && can_move
-                && (has_failed || self.pipeline.oldest_write_time().is_none()) =>
+                && (has_failed || is_overdue || self.pipeline.oldest_write_time().is_none()) =>
             {
                 Step::Switch
             }
@@ -543,6 +553,7 @@ impl Session {
             Some(self.silent_at()),
             Some(self.silent_at() + TAKEOVER_DELAY),
             self.outage.map(|(_, since)| since + self.resume_timeout),
+            self.leave_at,
             self.hand_over_at(),
             self.disconnect_at(),
             self.shutdown.refused.map(|reserve| reserve.reply_at),
@@ -589,7 +600,7 @@ impl Session {
             self.decode_next();
         }
         if self.is_done() {
-            if self.wants_spare && self.node.has_shortcuts && !self.must_leave {
+            if self.wants_spare && !self.must_leave {
                 ProxyMessage::Keep.encode(&mut self.to_node);
             }
             match self.next {
@@ -605,15 +616,14 @@ impl Session {
             return None;
         }
         let prediction = self.client.predict(request)?;
-        // An older node would run later commands on the wrong tubes after refusing a change. A
-        // newer one ends the session, so that the client's jobs would run twice.
-        let may_change = self.node.has_shortcuts && !self.client.has_jobs();
+        // A node that refuses a change ends the session, so that the client's jobs would run twice.
+        let may_change = !self.client.has_jobs();
         self.early_replies
             .admit(request, prediction, may_change, now)
     }
 
     fn answer_early(&mut self, request: &Request, reply: &Reply, now: Instant) {
-        if self.node.has_shortcuts && matches!(request, Request::Use(_) | Request::Watch(_)) {
+        if matches!(request, Request::Use(_) | Request::Watch(_)) {
             ProxyMessage::Answered.encode(&mut self.to_node);
         }
         encode_request(request, &mut self.to_node);

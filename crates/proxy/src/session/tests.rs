@@ -27,7 +27,6 @@ fn welcome(time: u64, routing_version: u64) -> Welcome {
         group: GroupId(0),
         body_bytes_max: 10,
         is_slow: false,
-        has_shortcuts: true,
         heartbeat: Heartbeat {
             time: Timestamp(time),
             routing_version,
@@ -231,6 +230,19 @@ fn a_draining_node_is_used_until_another_is_found_and_its_writes_are_answered() 
     fixture.session.on_node_bytes(b"DELETED\r\n", fixture.now);
     assert_eq!(fixture.step(true), Step::Switch);
     assert!(fixture.session.to_node.is_empty());
+}
+
+#[test]
+fn a_slow_node_that_sends_only_heartbeats_is_left_with_its_write_unanswered() {
+    let mut fixture = Fixture::new();
+    assert_ne!(fixture.client(PUT), "");
+    fixture.node("LEAVE");
+    for _ in 0..LAST_WRITES_TIMEOUT.as_secs() {
+        assert_eq!(fixture.step(true), Step::Search);
+        fixture.now += Duration::from_secs(1);
+        (fixture.session).on_node_bytes(b"HEARTBEAT 5 0\r\n", fixture.now);
+    }
+    assert_eq!(fixture.step(true), Step::Switch);
 }
 
 #[test]
@@ -555,16 +567,6 @@ fn after_a_refusal_a_change_waits_for_the_node() {
         assert_eq!(fixture.client("watch b"), "watch b");
         assert_eq!(fixture.received(), refusal);
     }
-}
-
-#[test]
-fn an_older_node_gets_no_new_line_and_answers_every_change_itself() {
-    let mut fixture = Fixture::after_one_round();
-    fixture.session.node.has_shortcuts = false;
-    fixture.session.wants_spare = true;
-    assert_eq!(fixture.client("watch a|watch b|quit"), "watch a|watch b");
-    assert_eq!(fixture.received(), "WATCHING 1");
-    assert_eq!(fixture.node("WATCHING 1|WATCHING 2"), "quit");
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Rewrites the syntax of other cron implementations, and finds probable mistakes.
 //!
-//! Only the rewritten expression is stored, because nodes of earlier releases must be able to run
-//! it.
+//! Only the rewritten expression is stored, so that the scheduler needs to know only one syntax.
 
 struct Field {
     name: &'static str,

@@ -9,8 +9,8 @@ use trellis_types::Seconds;
 use super::{headers::Headers, secret::Secret};
 use crate::annotations::{Annotations, Consumer, DeliveryKind};
 
-/// Identifies one version of a webhook consumer. The URL is included because older releases store
-/// no version.
+/// Identifies one version of a webhook consumer. The URL is included because a consumer that an old
+/// release stored has no version.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Endpoint {
     pub(crate) url: Url,

@@ -16,7 +16,7 @@
 //! - The digest is the wrapping sum of the fingerprints of all rows.
 //! - No session is blocked on a tube that has a deliverable job, unless its node is suspended.
 
-mod apply;
+pub(crate) mod apply;
 mod check;
 mod digest;
 mod hash;

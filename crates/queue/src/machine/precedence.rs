@@ -1,8 +1,8 @@
 //! Decides which tube serves a worker that watches several (ADR 0034).
 //!
-//! Order numbers and turns are comparable only within one queue. From feature level 6, tubes are
-//! therefore compared by the priority and the age of their jobs. Job IDs increase over time, so a
-//! lower ID means an older job.
+//! Order numbers and turns are comparable only within one queue. Tubes are therefore compared by
+//! the priority and the age of their jobs. Job IDs increase over time, so a lower ID means an older
+//! job.
 
 use std::collections::BTreeMap;
 

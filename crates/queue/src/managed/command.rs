@@ -1,5 +1,4 @@
-//! The commands of managed queues. "Level" refers to the feature level that a field or variant
-//! requires.
+//! The commands of managed queues.
 
 use std::sync::Arc;
 
@@ -7,10 +6,10 @@ use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, Timestamp, TubeName, limits};
 
 use super::{
-    BodyRule, CheckedExit, DeadLetterReason, Dedup, DedupMode, DocumentKind, FailureResolution,
-    JsonDialect, Policy,
+    BodyRule, CheckedExit, DeadLetterReason, Dedup, DocumentKind, FailureResolution, JsonDialect,
+    Policy,
 };
-use crate::{Feature, WorkerInfo, level::managed_level};
+use crate::WorkerInfo;
 
 /// Creates a queue, converts a tube to one, or replaces a queue's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +23,7 @@ pub struct SetQueue {
     /// A random value for [`QueueConfig::salt`](super::QueueConfig::salt). An existing queue keeps
     /// its own.
     pub salt: u64,
-    /// A new queue is refused if the group already has this many (level 7).
+    /// A new queue is refused if the group already has this many.
     pub queues_max: Option<u64>,
     /// See [`QueueConfig::annotations`](super::QueueConfig::annotations).
     pub annotations: Bytes,
@@ -36,7 +35,7 @@ pub struct DropQueue {
     pub tube: TubeName,
     /// The expected current version. `None` skips the check.
     pub version: Option<u64>,
-    /// If set, the queue's messages are deleted too (level 3). Otherwise the queue must be empty.
+    /// If set, the queue's messages are deleted too. Otherwise the queue must be empty.
     pub purge: Option<Purge>,
 }
 
@@ -49,8 +48,8 @@ pub struct Purge {
     pub arrivals: Option<u64>,
 }
 
-/// Adds messages to a queue. Each is accepted or refused individually, except that from level 4 a
-/// refusal also applies to the later messages of the same ordered key.
+/// Adds messages to a queue. Each is accepted or refused individually, except that a refusal also
+/// applies to the later messages of the same ordered key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendCommand {
     pub tube: TubeName,
@@ -77,15 +76,15 @@ pub struct Message {
     pub labels: Vec<(String, String)>,
     /// If set, the queue ignores this message when it repeats a remembered deduplication ID.
     pub dedup: Option<Dedup>,
-    /// The state to restore, if the message is imported from a backup (level 3).
+    /// The state to restore, if the message is imported from a backup.
     pub imported: Option<Box<ImportedState>>,
     /// The length of the *trailer*: metadata at the end of `body` that is stored with it, but is
-    /// not delivered as part of it (level 3).
+    /// not delivered as part of it.
     pub trailer_bytes: u32,
     /// Delays the message until the key's previous delayed message is due, so that it cannot
-    /// overtake that one (level 3).
+    /// overtake that one.
     pub keeps_key_order: bool,
-    /// The message's own time to run (level 4). `None` uses the queue's processing timeout.
+    /// The message's own time to run. `None` uses the queue's processing timeout.
     pub ttr: Option<Seconds>,
     /// Whether an operator's tool is copying an older message. It gets no deduplication ID from its
     /// body, so that it neither replaces a newer message nor is ignored.
@@ -149,40 +148,6 @@ impl Message {
     pub(crate) fn is_plain(&self) -> bool {
         self.key.is_none() && self.labels.is_empty() && self.dedup.is_none()
     }
-
-    /// Returns the feature level that sending this message requires.
-    pub fn level(&self) -> u32 {
-        // The pattern has no `..`, so that a new field does not compile until its feature level is
-        // decided here.
-        let Self {
-            dedup,
-            imported,
-            trailer_bytes,
-            keeps_key_order,
-            ttr,
-            // These fields exist at every feature level that has managed queues.
-            body: _,
-            priority: _,
-            delay_ms: _,
-            position: _,
-            key: _,
-            labels: _,
-            // `is_copy` needs no level check. It affects only queues with a `from_body` rule, and
-            // such a rule can be set only at a feature level that supports `is_copy`.
-            is_copy: _,
-        } = self;
-        let mode = dedup.map(|dedup| dedup.mode);
-        let has_full_window = mode == Some(DedupMode::FullWindow);
-        managed_level([
-            (Feature::ImportedState, imported.is_some()),
-            (
-                Feature::Sqs,
-                *trailer_bytes > 0 || *keeps_key_order || has_full_window,
-            ),
-            (Feature::MessageTtr, ttr.is_some()),
-            (Feature::LatestMessage, mode == Some(DedupMode::Latest)),
-        ])
-    }
 }
 
 /// The state of a message that is imported from a backup.
@@ -233,8 +198,8 @@ pub enum QueuePosition {
 pub struct IdempotencyKey {
     /// The hash of the key that the client chose. It is the same for all callers.
     pub hash: [u64; 2],
-    /// The hash of the key together with the caller's identity. From level 3 it replaces `hash`,
-    /// unless a record already exists under `hash`.
+    /// The hash of the key together with the caller's identity. It replaces `hash`, unless a record
+    /// already exists under `hash`.
     pub scoped_hash: Option<[u64; 2]>,
     /// A hash of the request's content. Reusing a key with a different fingerprint fails with
     /// `KeyReused`.
@@ -258,17 +223,16 @@ pub struct PullCommand {
     /// loss of the connection or the node, and lasts until it is settled or times out.
     pub lease: bool,
     /// Leases that are granted later than this are provisional, as are all for which the pull has
-    /// waited (level 5). They need a [`Disposition::Confirm`] before a client may receive them.
+    /// waited. They need a [`Disposition::Confirm`] before a client may receive them.
     pub provisional_after: Option<Timestamp>,
     /// Lets the state machine recognize a retry of this request.
     pub idempotency_key: Option<IdempotencyKey>,
     /// Delivers only this message, ahead of its turn, if the queue's limits and the message's key
-    /// allow it. Such a pull never waits (level 3).
+    /// allow it. Such a pull never waits.
     pub only_message: Option<JobId>,
-    /// Delivers consecutive messages of an ordered key together, instead of one at a time (level
-    /// 3).
+    /// Delivers consecutive messages of an ordered key together, instead of one at a time.
     pub consecutive: bool,
-    /// The worker that pulls. Ignored below level 3.
+    /// The worker that pulls.
     pub worker: Option<Arc<WorkerInfo>>,
 }
 
@@ -301,8 +265,7 @@ pub struct SettleCommand {
     pub tube: TubeName,
     /// The settlements are applied in order.
     pub items: Vec<Settlement>,
-    /// Whether the attempt numbers come from SQS receipt handles, which from feature level 4
-    /// outlast their delivery.
+    /// Whether the attempt numbers come from SQS receipt handles, which outlast their delivery.
     pub receipt_handles: bool,
 }
 
@@ -311,28 +274,6 @@ impl SettleCommand {
     pub(crate) fn is_confirmation(&self) -> bool {
         let first = self.items.first();
         first.is_some_and(|item| item.disposition == Disposition::Confirm)
-    }
-
-    pub(crate) fn has_report(&self) -> bool {
-        let is_report = |item: &Settlement| matches!(item.disposition, Disposition::Report(_));
-        self.items.iter().any(is_report)
-    }
-
-    pub(crate) fn retains_failed_jobs(&self) -> bool {
-        self.items.iter().any(|item| {
-            matches!(
-                item.disposition,
-                Disposition::Reviewed { .. } | Disposition::DismissExpired(_)
-            )
-        })
-    }
-
-    pub(crate) fn tracks_failed_jobs(&self) -> bool {
-        self.items.iter().any(|item| match &item.disposition {
-            Disposition::Resolve(..) | Disposition::FailingName(_) => true,
-            Disposition::Report(report) if report.will_retry || report.exit.is_some() => true,
-            _ => !item.full_error().is_empty(),
-        })
     }
 }
 
@@ -347,14 +288,6 @@ pub struct Settlement {
     pub response: Option<WorkerResponse>,
 }
 
-impl Settlement {
-    pub(crate) fn full_error(&self) -> &str {
-        self.response
-            .as_ref()
-            .map_or("", |response| &response.full_error)
-    }
-}
-
 /// The details of a worker's or a webhook receiver's result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WorkerResponse {
@@ -363,7 +296,7 @@ pub struct WorkerResponse {
     /// The error to record in history if the message is released, so that the request does not
     /// count as a failure.
     pub error: String,
-    /// See [`Attempt::full_error`](super::Attempt::full_error) (level 6).
+    /// See [`Attempt::full_error`](super::Attempt::full_error).
     pub full_error: String,
 }
 
@@ -383,7 +316,7 @@ pub enum Disposition {
     Release {
         /// How long the message is delayed before it becomes ready.
         delay_ms: u64,
-        /// Ignored from level 3 for a message of an ordered key, which keeps its position.
+        /// Ignored for a message of an ordered key, which keeps its position.
         position: QueuePosition,
         /// The new priority. `None` keeps the current one.
         priority: Option<Priority>,
@@ -397,27 +330,26 @@ pub enum Disposition {
         /// The worker's reason for the rejection.
         error: String,
     },
-    /// Gives a provisional lease its full timeout, and leaves any other delivery unchanged (level
-    /// 5). All items of the command must be confirmations. If one of the deliveries has ended, none
-    /// is confirmed.
+    /// Gives a provisional lease its full timeout, and leaves any other delivery unchanged. All
+    /// items of the command must be confirmations. If one of the deliveries has ended, none is
+    /// confirmed.
     Confirm,
-    /// Records an error, and changes nothing else (level 5). The attempt 0 means the latest one of
-    /// a message that still exists. Any other is that of a message in the queue's history.
+    /// Records an error, and changes nothing else. The attempt 0 means the latest one of a message
+    /// that still exists. Any other is that of a message in the queue's history.
     Report(FailureReport),
-    /// Records that a failed job in the queue's history has been dealt with (level 6).
+    /// Records that a failed job in the queue's history has been dealt with.
     Resolve(FailureResolution, CheckedExit),
     /// Sets or clears the job name that the queue reports as failing often. This and the following
-    /// variants apply to the queue instead of one job. Requires feature level 6.
+    /// variants apply to the queue instead of one job.
     FailingName(Option<String>),
     /// Records that the leader has resolved the queue's failed jobs whose later run finished before
-    /// `until`. It could not decide that for some jobs that failed before `unchecked_until` (level
-    /// 7).
+    /// `until`. It could not decide that for some jobs that failed before `unchecked_until`.
     Reviewed {
         until: Timestamp,
         unchecked_until: Timestamp,
     },
     /// Dismisses the queue's expired failed jobs, up to this value of
-    /// [`FailedJobCounters::expired`](super::FailedJobCounters::expired) (level 7).
+    /// [`FailedJobCounters::expired`](super::FailedJobCounters::expired).
     DismissExpired(u64),
 }
 
@@ -425,10 +357,10 @@ pub enum Disposition {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FailureReport {
     pub error: String,
-    /// Whether the framework tries the job again, even if the worker deletes it (level 6).
+    /// Whether the framework tries the job again, even if the worker deletes it.
     pub will_retry: bool,
     /// A reference to the history record of the job's deletion. Set if the job was deleted before
-    /// this report arrived and is still counted as a success. Requires feature level 6.
+    /// this report arrived and is still counted as a success.
     pub exit: Option<CheckedExit>,
 }
 

@@ -26,9 +26,9 @@ pub enum DedupMode {
     /// Until the message is acknowledged.
     UntilDone,
     /// For `window_ms` after the send, even if the message is dead-lettered or moved. Only a
-    /// deletion ends the window early (level 3).
+    /// deletion ends the window early.
     FullWindow,
-    /// Until the message is first delivered, and a later message replaces it (level 5).
+    /// Until the message is first delivered, and a later message replaces it.
     Latest,
 }
 

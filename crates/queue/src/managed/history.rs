@@ -108,7 +108,7 @@ pub struct CheckedExit {
     pub location: RecordLocation,
     /// The cluster time at which the node read the job's records.
     pub checked_at: Timestamp,
-    /// The record's [`MessageExit::stored_bytes`]. 0 below feature level 7.
+    /// The record's [`MessageExit::stored_bytes`].
     pub bytes: u64,
 }
 
@@ -165,20 +165,19 @@ pub enum AttemptOutcome {
     Died = 12,
     /// An event: a kick or a retry made the message ready.
     Retried = 13,
-    /// A beanstalkd worker released the job without an error, in a queue without a retry limit
-    /// (level 6).
+    /// A beanstalkd worker released the job without an error, in a queue without a retry limit.
     Postponed = 14,
-    /// Trellis retried the failed job by sending a copy of it (feature level 6).
+    /// Trellis retried the failed job by sending a copy of it.
     Resent = 15,
-    /// An operator decided not to retry the failed job (feature level 6).
+    /// An operator decided not to retry the failed job.
     Dismissed = 16,
-    /// The failed job needs no retry, because a later job does the same work (feature level 6).
+    /// The failed job needs no retry, because a later job does the same work.
     Superseded = 17,
 }
 
 impl AttemptOutcome {
     /// Returns whether the record is no delivery, but something that happened during or after the
-    /// delivery with that number. Such records require feature level 5.
+    /// delivery with that number.
     pub fn is_event(self) -> bool {
         matches!(
             self,
@@ -216,8 +215,8 @@ pub struct MessageExit {
     pub trailer_bytes: u32,
     /// Whether the store keeps a copy of the body with the record.
     pub keeps_body: bool,
-    /// How many leading bytes the store keeps of a body that is too large (feature level 7). They
-    /// only identify the job. 0 if `keeps_body` is set.
+    /// How many leading bytes the store keeps of a body that is too large. They only identify the
+    /// job. 0 if `keeps_body` is set.
     pub prefix_bytes: u32,
 }
 
@@ -352,7 +351,7 @@ pub struct FailedJobMove {
     pub offset: u64,
 }
 
-/// A queue's state for keeping failed jobs. It has the default value below feature level 7.
+/// A queue's state for keeping failed jobs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FailedJobCounters {
     /// The number of failed jobs that have ever left history without a resolution.

@@ -36,6 +36,6 @@ pub use row::{
     TimeSeriesRow, TokenBucket, Totals,
 };
 pub use view::{
-    DeadLetterCounts, DeliveryBlocker, KeyBlocker, KeyView, ManagedView, MessageView,
+    BulkObstacle, DeadLetterCounts, DeliveryBlocker, KeyBlocker, KeyView, ManagedView, MessageView,
     QueueActivity, QueueView,
 };

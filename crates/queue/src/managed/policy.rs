@@ -5,7 +5,6 @@ use std::sync::Arc;
 use trellis_types::{Seconds, Timestamp, TubeName};
 
 use super::BodyRule;
-use crate::Feature;
 
 /// The settings that make a tube a managed queue. The sender of a command fills in the defaults, so
 /// that `apply` does not depend on those of a release.
@@ -21,8 +20,9 @@ pub struct Policy {
     pub dead_letter_queue: Option<TubeName>,
     /// What happens to such messages if there is no dead-letter queue.
     ///
-    /// In a command, `None` keeps the queue's current value or, for a new queue, chooses one as
-    /// described at [`ExhaustedAction`]. A stored policy always has a value.
+    /// In a command, `None` keeps the queue's current value. It would make a new queue drop such
+    /// messages unless its tube has had jobs, so a command that creates a queue must give a value.
+    /// A stored policy always has one.
     pub exhausted: Option<ExhaustedAction>,
     /// The visibility timeout of messages that have no time to run of their own.
     pub processing_timeout: Seconds,
@@ -43,14 +43,13 @@ pub struct Policy {
     pub per_key: PerKeyPolicy,
     /// Whether the queue refuses new messages. It still accepts dead letters.
     pub closed: bool,
-    /// How long message history keeps finished messages and attempts (level 3). `None` disables
-    /// history.
+    /// How long message history keeps finished messages and attempts. `None` disables history.
     pub history: Option<Seconds>,
-    /// The size limit of the queue's history (level 3). `None` uses the default.
+    /// The size limit of the queue's history. `None` uses the default.
     pub history_bytes: Option<u64>,
-    /// How long history keeps unresolved failed jobs, if that is longer than `history` (level 7).
+    /// How long history keeps unresolved failed jobs, if that is longer than `history`.
     pub failed_history: Option<Seconds>,
-    /// Where new messages have their attributes in the body (level 5).
+    /// Where new messages have their attributes in the body.
     pub from_body: Option<Arc<BodyRule>>,
 }
 
@@ -58,10 +57,9 @@ pub struct Policy {
 /// dead-letter queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExhaustedAction {
-    /// The message is buried. This is the default for a converted tube that has had jobs, so that
-    /// the conversion loses none.
+    /// The message is buried.
     Bury,
-    /// The message is discarded and counted. This is the default for other new queues.
+    /// The message is discarded and counted.
     Drop,
 }
 
@@ -122,12 +120,12 @@ pub struct PerKeyPolicy {
     /// Delivers a key's messages one at a time, unless a pull asks for consecutive ones. A message
     /// that has failed blocks its key until it is acknowledged or dead.
     pub ordered: bool,
-    /// Serves the keys round-robin, regardless of how many messages each has. From level 5, the key
-    /// with the fewest messages in flight goes first.
+    /// Serves the keys round-robin, regardless of how many messages each has. The key with the
+    /// fewest messages in flight goes first.
     pub fair: bool,
-    /// The delivery rate limit of each key (level 5).
+    /// The delivery rate limit of each key.
     pub rate: Option<Rate>,
-    /// The number of messages at which a key's sends are refused (level 5).
+    /// The number of messages at which a key's sends are refused.
     pub messages_max: Option<u64>,
 }
 
@@ -145,73 +143,17 @@ impl PerKeyPolicy {
 impl Policy {
     /// Returns whether a message can exhaust its retries, and is then discarded.
     pub fn drops_exhausted(&self) -> bool {
-        self.max_retries.is_some()
-            && self.dead_letter_queue.is_none()
-            && self.exhausted == Some(ExhaustedAction::Drop)
+        self.max_retries.is_some() && self.drops_rejected()
+    }
+
+    /// Returns whether a message that a worker rejects is discarded.
+    pub fn drops_rejected(&self) -> bool {
+        self.dead_letter_queue.is_none() && self.exhausted == Some(ExhaustedAction::Drop)
     }
 
     /// Returns how long history keeps an unresolved failed job, or `None` if history is off.
     pub fn failed_job_period(&self) -> Option<Seconds> {
         self.history.and(self.history.max(self.failed_history))
-    }
-
-    /// Returns the feature level that these settings require.
-    pub fn level(&self) -> u32 {
-        let newest = self.clone().restrict_to(0);
-        newest
-            .map_or(Feature::ManagedQueues, |(feature, _)| feature)
-            .level()
-    }
-
-    /// Removes the settings that `level` does not have. Returns the feature of the newest one that
-    /// was set, and its name for an error message.
-    pub fn restrict_to(&mut self, level: u32) -> Option<(Feature, &'static str)> {
-        // Every field is listed, so that a new setting does not compile until it has a feature.
-        let Self {
-            max_retries: _,
-            retry_delay: _,
-            retry_delay_max: _,
-            dead_letter_queue: _,
-            exhausted: _,
-            processing_timeout: _,
-            retention: _,
-            messages_max: _,
-            bytes_max: _,
-            operations_per_day: _,
-            concurrency: _,
-            rate: _,
-            per_key:
-                PerKeyPolicy {
-                    concurrency: _,
-                    ordered: _,
-                    fair: _,
-                    rate: key_rate,
-                    messages_max: key_messages_max,
-                },
-            closed: _,
-            history,
-            history_bytes,
-            failed_history,
-            from_body,
-        } = self;
-        let mut newest = None;
-        if !Feature::MessageHistory.is_enabled_at(level)
-            && (history.take(), history_bytes.take()) != (None, None)
-        {
-            newest = Some((Feature::MessageHistory, "message history"));
-        }
-        if !Feature::KeyIsolation.is_enabled_at(level)
-            && (key_rate.take(), key_messages_max.take()) != (None, None)
-        {
-            newest = Some((Feature::KeyIsolation, "a rate or a message limit per key"));
-        }
-        if !Feature::BodyRules.is_enabled_at(level) && from_body.take().is_some() {
-            newest = Some((Feature::BodyRules, "from_body"));
-        }
-        if !Feature::RetainedFailedJobs.is_enabled_at(level) && failed_history.take().is_some() {
-            newest = Some((Feature::RetainedFailedJobs, "failed_history_s"));
-        }
-        newest
     }
 }
 

@@ -117,8 +117,8 @@ pub enum SettleOutcome {
     /// The settlement took effect.
     Applied,
     /// The acknowledgement arrived after the delivery had ended. The message was removed anyway, so
-    /// that it is not processed again. From feature level 4, this is also the outcome of a late
-    /// visibility change over SQS.
+    /// that it is not processed again. This is also the outcome of a late visibility change over
+    /// SQS.
     Late,
     /// The delivery had already ended, and nothing changed. Contains the message's latest attempt
     /// number.

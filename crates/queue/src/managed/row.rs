@@ -70,37 +70,35 @@ pub struct Counters {
     /// history.
     pub history_complete_since: Timestamp,
     /// Like [`MetaRow::fault_sequence`](crate::MetaRow::fault_sequence), for faults that affect
-    /// only this queue. 0 below feature level 4.
+    /// only this queue.
     pub fault_sequence: u64,
-    /// `None` if no delivery has failed, and below feature level 4.
+    /// `None` if no delivery has failed.
     pub last_failure: Option<Arc<FailureRecord>>,
     /// Jobs with an ID below this have not reserved memory in advance for recording a failure. Each
     /// reserves it when its [`Attributes`] are first stored. These jobs were in the tube when it
-    /// became a managed queue or, from feature level 6, while the queue had no retry limit and no
-    /// retry delay. Always 0 below feature level 4.
+    /// became a managed queue, or while the queue had no retry limit and no retry delay.
     pub converted_before: u64,
     pub reindexing: Reindexing,
-    /// The number of failure reports. 0 below feature level 5.
+    /// The number of failure reports.
     pub reported: u64,
     /// The number of new messages whose body lacked a value that the policy names.
     pub unmatched: u64,
-    /// The number of new messages since the last one that had a key. 0 below feature level 5.
+    /// The number of new messages since the last one that had a key.
     pub keyless_streak: u64,
     /// A job name for which a noticeable share of the recent jobs has failed. The leader derives it
-    /// from history, because `apply` does not know job names. `None` below feature level 6.
+    /// from history, because `apply` does not know job names.
     pub failing_name: Option<Arc<str>>,
-    /// A moving average of the time that a delivery takes, in microseconds. 0 if none has ended,
-    /// and below feature level 6.
+    /// A moving average of the time that a delivery takes, in microseconds. 0 if none has ended.
     pub run_time_us: u64,
     /// When a message last arrived without a key because its body was not read in full. This
     /// happens if the body is too large, or the message is moved from another queue. 0 if it has
-    /// never happened, and below feature level 6.
+    /// never happened.
     pub key_unread_at: Timestamp,
     pub failed_jobs: FailedJobCounters,
 }
 
 /// The work that remains before a queue's settings apply to all its messages (ADR 0028). It has the
-/// default value if there is none, and below feature level 5.
+/// default value if there is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reindexing {
     /// The number of steps so far, which determines the size of the next.
@@ -189,8 +187,7 @@ pub struct Totals {
     /// Metered operations. A send, delivery or settlement counts one per 64 KiB of body, rounded
     /// up. Extending a lease is free.
     pub operations: u64,
-    /// Failed jobs: the messages in `done` that were deleted because their framework gave up. This
-    /// field and the next two are 0 below feature level 6.
+    /// Failed jobs: the messages in `done` that were deleted because their framework gave up.
     pub given_up: u64,
     /// The messages in `done` that failed, and that their framework retried by sending a copy.
     pub retried_as_copy: u64,
@@ -353,14 +350,12 @@ pub struct Attributes {
     pub arrival: Option<Arrival>,
     /// Set if the message is a dead letter.
     pub dead_letter: Option<DeadLetterInfo>,
-    /// When the delivery that caused the first failure began. 0 if none has failed, and below
-    /// feature level 3.
+    /// When the delivery that caused the first failure began. 0 if none has failed.
     pub first_delivered: Timestamp,
-    /// Set once an SQS client has received the message again, from feature level 4.
+    /// Set once an SQS client has received the message again.
     pub sqs_redeliveries: Option<SqsRedeliveries>,
     /// The age and ordering state that this message passes on if a newer one replaces it. Set only
-    /// if an undelivered message had the same deduplication ID when this one was sent. Requires
-    /// feature level 6.
+    /// if an undelivered message had the same deduplication ID when this one was sent.
     pub chain: Option<Box<Chain>>,
 }
 
@@ -513,7 +508,7 @@ pub enum DocumentKind {
     /// The delivery that an Adf client received from a pull over HTTP, which has no connection that
     /// could track it.
     Pull,
-    /// The SQS message move tasks of a queue (feature level 3).
+    /// The SQS message move tasks of a queue.
     Task,
 }
 
@@ -533,6 +528,6 @@ pub struct PullOptions {
     pub dedup_key: Option<[u64; 2]>,
     /// The hash of the request's content, or 0 without a `dedup_key`.
     pub fingerprint: u64,
-    /// The worker that pulls (feature level 3).
+    /// The worker that pulls.
     pub worker: Option<Arc<WorkerInfo>>,
 }

@@ -42,6 +42,8 @@ pub struct QueueActivity {
     pub send_error: Option<QueueError>,
     /// The key with the most messages, if that key is full and so refuses new messages.
     pub full_key: Option<String>,
+    /// Whether buried messages count toward the limit of `full_key`.
+    pub full_key_has_buried: bool,
     /// See [`Counters::key_unread_at`](super::Counters::key_unread_at).
     pub key_unread_at: Option<Timestamp>,
     /// When a delivery last started, or 0 if that is unknown.
@@ -99,6 +101,25 @@ pub struct DeadLetterCounts {
     /// The dead letters of other queues that are ready in this one. A lower bound if the queue also
     /// has other messages that are not ready.
     pub ready: u64,
+    /// The dead letters of other queues that are in this one, in any state.
+    pub held: u64,
+}
+
+/// Why a [`BulkCommand`](super::BulkCommand) leaves a message unchanged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BulkObstacle {
+    /// The message is neither in the queue nor one of its dead letters.
+    NotFound,
+    InFlight,
+    /// The message is a dead letter that a worker of its dead-letter queue holds.
+    InFlightElsewhere,
+    NotDeadLetter,
+    /// The named queue, to which the dead letter would return, is closed.
+    SourceClosed(TubeName),
+    /// The named queue, to which the dead letter would return, does not exist.
+    SourceMissing(TubeName),
+    /// The message is already in the target of the move.
+    InTarget,
 }
 
 /// The part of a [`QueueView`] that only a managed queue has.

@@ -15,7 +15,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
-use trellis_queue::{Batch, BatchItem, FEATURE_LEVEL};
+use trellis_queue::{Batch, BatchItem, FEATURE_LEVEL, SERVING_LEVEL};
 use trellis_types::{Epoch, IncarnationId, NodeId, limits};
 
 use super::item;
@@ -31,8 +31,9 @@ const NODE_OFFSET: usize = 10;
 const EPOCH_OFFSET: usize = 19;
 const SEQ_OFFSET: usize = 28;
 const HEADER_BYTES: usize = 37;
-/// The lowest feature level that a batch declares, which is that of the first release.
-const LEVEL_MIN: u32 = 1;
+// Every batch declares the serving level, because no command needs more. With a higher level, a
+// batch must declare the one that its commands need, so that an older leader accepts the others.
+const _: () = assert!(FEATURE_LEVEL == SERVING_LEVEL);
 /// The tag of field 15, which holds an item.
 const ITEM_TAG: u8 = 0x7a;
 
@@ -77,8 +78,6 @@ pub struct BatchHeader {
 pub struct BatchBuilder {
     buffer: BytesMut,
     commands: usize,
-    /// The highest feature level that any of the commands requires.
-    level: u32,
 }
 
 impl Default for BatchBuilder {
@@ -92,7 +91,6 @@ impl BatchBuilder {
         Self {
             buffer: BytesMut::new(),
             commands: 0,
-            level: LEVEL_MIN,
         }
     }
 
@@ -108,7 +106,6 @@ impl BatchBuilder {
         encode_varint(length as u64, &mut self.buffer);
         item::encode_into(item, &mut self.buffer);
         self.commands += 1;
-        self.level = self.level.max(item.command.level());
     }
 
     /// The encoded size so far, including the header.
@@ -133,7 +130,7 @@ impl BatchBuilder {
         }
         let frame = &mut self.buffer[..];
         frame[LEVEL_OFFSET] = LEVEL_TAG;
-        frame[LEVEL_OFFSET + 1..NODE_OFFSET].copy_from_slice(&self.level.to_le_bytes());
+        frame[LEVEL_OFFSET + 1..NODE_OFFSET].copy_from_slice(&SERVING_LEVEL.to_le_bytes());
         frame[NODE_OFFSET] = NODE_TAG;
         frame[NODE_OFFSET + 1..EPOCH_OFFSET].copy_from_slice(&incarnation.node.0.to_le_bytes());
         frame[EPOCH_OFFSET] = EPOCH_TAG;
@@ -350,10 +347,7 @@ mod tests {
         let decoded = pb::Batch::decode(frame).expect("a protobuf decoder reads it");
         assert_eq!((decoded.node, decoded.epoch, decoded.seq), (7, 3, 1));
         assert_eq!(decoded.items.len(), 1);
-        assert_eq!(
-            decoded.level, 1,
-            "the batch declares only the level that its commands require"
-        );
+        assert_eq!(decoded.level, SERVING_LEVEL);
     }
 
     #[test]

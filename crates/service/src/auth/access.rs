@@ -109,8 +109,7 @@ pub struct Caller {
     confirms_leases: bool,
     /// False on a connection that is accepted only for one short request.
     may_wait: bool,
-    /// The ID of the caller's token, or [`ANONYMOUS`]. It is empty if the ID is unknown, as in a
-    /// request that an older release forwarded.
+    /// The ID of the caller's token, or [`ANONYMOUS`]. It is empty if the ID is unknown.
     identity: String,
     /// The worker name that the client sent in a header; empty if it sent none.
     worker_name: String,

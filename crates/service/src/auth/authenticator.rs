@@ -54,9 +54,8 @@ impl Authenticator {
         })
     }
 
-    /// Reports an incident if a request whose token could not be looked up was a settlement. From
-    /// feature level 3, the timeout of the unsettled messages then does not count as a failure
-    /// (ADR 0015).
+    /// Reports an incident if a request whose token could not be looked up was a settlement. The
+    /// timeout of the unsettled messages then does not count as a failure (ADR 0015).
     pub fn report_unverified(&self, method: &Method, path: &str) {
         let raw = RawRequest {
             method: method.clone(),

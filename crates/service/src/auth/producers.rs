@@ -9,9 +9,8 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 use trellis_api::{
-    Operation as _, Problem, RawRequest,
+    Problem, RawRequest,
     permissions::{Permission, Permissions},
-    routes::ListTokens,
     tokens::{Access, Token},
 };
 use trellis_node::{DataPlane, time};
@@ -139,14 +138,6 @@ async fn fetch_producers(service: &QueueService) -> Option<TokenProducers> {
     let request = link::encode_request(&caller, &RawRequest::get(PRODUCERS_PATH));
     let node = service.local().node().ok()?;
     let response = node.groups().forward(TOKEN_GROUP, request).await.ok()?;
-    // Releases before 0.6.0 do not have the path.
-    if response.head().status == 404 {
-        let list = service
-            .call(&caller, ListTokens::request((), ()))
-            .await
-            .ok()?;
-        return Some(TokenProducers::collect(list.tokens.into_iter()).await);
-    }
     serde_json::from_slice(&response.body().await?).ok()
 }
 

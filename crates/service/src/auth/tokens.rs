@@ -10,7 +10,7 @@ use trellis_api::{
     tokens::{MadeToken, Token, TokenKind, Tokens},
 };
 use trellis_node::DataPlane;
-use trellis_queue::{Feature, Machine, managed::DocumentKind};
+use trellis_queue::{Machine, managed::DocumentKind};
 
 use super::token_file::{AccessFile, GeneratedToken, expiry_in};
 use crate::{
@@ -122,18 +122,8 @@ pub(crate) async fn create(
     let Request { body, .. } = request;
     let days = body.days.map(|days| check_range("days", days, 1..=36_500));
     let days = days.transpose()?;
-    let permissions = Permissions::parse(&body.rights)
-        .map_err(|reason| Problem::contradiction("rights", &reason))?;
-    let (_, convert) = permissions.split_convert();
-    if convert != Permissions::default() {
-        cx.local
-            .require(Feature::AutomaticConversion, "the permission convert")
-            .await?;
-    }
+    Permissions::parse(&body.rights).map_err(|reason| Problem::contradiction("rights", &reason))?;
     let kind = body.kind.filter(|kind| *kind == TokenKind::Sqs);
-    if kind.is_some() {
-        cx.local.require(Feature::Sqs, "an SQS access key").await?;
-    }
     let token = GeneratedToken::of_kind(kind.unwrap_or_default(), &body.name, &body.rights, days)
         .map_err(|reason| Problem::contradiction("name", &reason))?;
     let id = token.id;

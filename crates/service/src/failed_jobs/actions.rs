@@ -16,11 +16,8 @@ use trellis_api::{
     fields::{check_range, message_id, parse_id},
     routes,
 };
-use trellis_queue::{
-    Feature,
-    managed::{
-        FailureResolution, IdempotencyKey, Message, QueueError, SendCommand, SendOutcome, hash,
-    },
+use trellis_queue::managed::{
+    FailureResolution, IdempotencyKey, Message, QueueError, SendCommand, SendOutcome, hash,
 };
 use trellis_types::{JobId, Timestamp, TubeName};
 
@@ -143,9 +140,6 @@ pub(crate) async fn dismiss(
     cx: &Context<'_>,
     request: Request<routes::DismissFailedJobs>,
 ) -> Result<FailedJobProgress, Problem> {
-    cx.local
-        .require(Feature::FailedJobs, "dismissing a failed job")
-        .await?;
     let selection = &request.body;
     let has_ids = selection.ids.as_ref().is_some_and(|ids| !ids.is_empty());
     let has_period = selection.since.is_some() || selection.until.is_some();
@@ -179,9 +173,6 @@ pub(crate) async fn supersede(
 ) -> Result<(), Problem> {
     let (queue, id) = request.path;
     let job = parse_id("id", &id)?;
-    cx.local
-        .require(Feature::FailedJobs, "superseding a failed job")
-        .await?;
     resolve_id(cx.local, &queue, job, FailureResolution::Superseded).await
 }
 

@@ -1,9 +1,8 @@
 //! Records that failed jobs need no more attention.
 
 use trellis_api::{Code, Problem, fields::LeaseId};
-use trellis_queue::{
-    Feature,
-    managed::{Disposition, FailureResolution, SettleCommand, SettleOutcome, Settlement},
+use trellis_queue::managed::{
+    Disposition, FailureResolution, SettleCommand, SettleOutcome, Settlement,
 };
 use trellis_types::{JobId, TubeName, limits};
 
@@ -11,15 +10,12 @@ use super::scan::{Conditions, FailedJob, read_queue_history};
 use crate::{local::LocalQueues, messages::leases::settle};
 
 /// Marks each failed job as resolved (retried, dismissed or superseded). Returns the number of jobs
-/// that were not already resolved. Below feature level 6, this records nothing and returns 0.
+/// that were not already resolved.
 pub(super) async fn resolve(
     local: &LocalQueues,
     queue: &TubeName,
     jobs: &[(&FailedJob, FailureResolution)],
 ) -> Result<u64, Problem> {
-    if !local.has(Feature::FailedJobs) {
-        return Ok(0);
-    }
     let mut resolved = 0;
     for jobs in jobs.chunks(limits::MESSAGES_PER_COMMAND_MAX) {
         let items = jobs.iter().map(|(job, resolution)| Settlement {

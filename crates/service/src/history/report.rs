@@ -1,22 +1,19 @@
 //! Failure reports (ADR 0029): accepting them, and joining them to the history records that they
 //! follow.
 
-use std::io;
+use std::{cmp::Ordering, collections::BTreeSet, io};
 
 use trellis_api::{
     Code, Problem, Request,
-    fields::{message_id, parse_id},
+    fields::{check_range, message_id, parse_id},
     routes,
 };
 use trellis_node::{MessageHistory, StoredRecord};
-use trellis_queue::{
-    Feature,
-    managed::{
-        Attempt, AttemptOutcome, CheckedExit, Disposition, FailureReport, FailureResolution,
-        HistoryRecord, HistorySegment, RecordLocation, SettleCommand, SettleOutcome, Settlement,
-    },
+use trellis_queue::managed::{
+    Attempt, AttemptOutcome, CheckedExit, Disposition, FailureReport, FailureResolution,
+    HistoryRecord, HistorySegment, RecordLocation, SettleCommand, SettleOutcome, Settlement,
 };
-use trellis_types::{JobId, Timestamp};
+use trellis_types::{JobId, Timestamp, TubeName};
 
 use super::render::coverage;
 use crate::{
@@ -27,6 +24,61 @@ use crate::{
     report_refusals,
 };
 
+/// Stands for an empty error, such as Python's `str(TimeoutError())`.
+const NO_MESSAGE: &str = "(no message)";
+
+/// The attempt that a report names. The two kinds differ if a reservation has never reached its
+/// worker (design 7.9): after one of those, attempt 2 is the first that `stats-job` counts.
+#[derive(Clone, Copy)]
+enum NamedAttempt {
+    /// The `reserves` of `stats-job`.
+    Reserves(u32),
+    Number(u32),
+}
+
+impl NamedAttempt {
+    fn of(request: &Request<routes::ReportFailure>) -> Result<Option<Self>, Problem> {
+        if let Some(handle) = &request.query.receipt_handle {
+            // The SQS frontend writes a handle as `JOB-ATTEMPT-CHECKSUM`.
+            let number = handle.split('-').nth(1).and_then(|part| part.parse().ok());
+            let invalid = || Problem::malformed("receipt_handle", "invalid receipt handle");
+            return Ok(Some(Self::Number(number.ok_or_else(invalid)?)));
+        }
+        let reserves = request.query.attempt.or(request.body.attempt);
+        let checked = reserves.map(|reserves| check_range("attempt", reserves, 1..=u32::MAX));
+        Ok(checked.transpose()?.map(Self::Reserves))
+    }
+
+    /// Compares it with the attempt `latest` of a job that has had this many `undelivered` ones.
+    fn compare(self, latest: u32, undelivered: u32) -> Ordering {
+        match self {
+            Self::Reserves(reserves) if reserves <= latest => reserves
+                .saturating_add(undelivered)
+                .min(latest)
+                .cmp(&latest),
+            Self::Reserves(number) | Self::Number(number) => number.cmp(&latest),
+        }
+    }
+
+    /// Compares it with the job's latest attempt, if the managed `queue` has the job or its dead
+    /// letter.
+    fn compare_live(
+        self,
+        replica: &StateView<'_>,
+        queue: &TubeName,
+        job: JobId,
+    ) -> Option<Ordering> {
+        replica.machine.queue(queue, replica.now)?.managed?;
+        let view = replica.machine.message(job)?;
+        let source = view.dead_letter.map(|dead_letter| dead_letter.queue);
+        if view.queue != *queue && source.as_ref() != Some(queue) {
+            return None;
+        }
+        let reserves = replica.machine.job(job, replica.now)?.reserves;
+        Some(self.compare(view.attempt, view.attempt.saturating_sub(reserves)))
+    }
+}
+
 pub(crate) async fn report(
     cx: &Context<'_>,
     request: Request<routes::ReportFailure>,
@@ -35,7 +87,7 @@ pub(crate) async fn report(
     let result = submit_report(cx, request).await;
     match result.as_ref().map_err(Problem::code) {
         Ok(()) => {}
-        Err(Code::QueueNotFound | Code::UpgradeUnfinished) => {
+        Err(Code::QueueNotFound) => {
             refused_reports::record(cx.local, &queue).await;
         }
         Err(code) => report_refusals::count(code),
@@ -47,21 +99,16 @@ async fn submit_report(
     cx: &Context<'_>,
     request: Request<routes::ReportFailure>,
 ) -> Result<(), Problem> {
+    let named = NamedAttempt::of(&request)?;
     let (queue, id) = request.path;
-    let (job, body) = (parse_id("id", &id)?, request.body);
+    let (job, mut body) = (parse_id("id", &id)?, request.body);
+    if body.error.trim().is_empty() {
+        NO_MESSAGE.clone_into(&mut body.error);
+    }
     let error = match body.trace.as_str() {
         "" => shorten_error(body.error.clone()),
         _ => shorten_message(&body.error),
     };
-    if error.is_empty() {
-        return Err(Problem::malformed("error", "the error is empty"));
-    }
-    cx.local
-        .require(Feature::FailureReports, "a failure report")
-        .await?;
-    if body.will_retry {
-        cx.local.require(Feature::FailedJobs, "will_retry").await?;
-    }
     let submit = async |attempt, will_retry, exit| {
         let error = error.clone();
         let item = Settlement {
@@ -86,6 +133,24 @@ async fn submit_report(
             [SettleOutcome::Applied | SettleOutcome::Late]
         ))
     };
+    // `apply` gives a report to the latest attempt, so this node compares the attempts. An earlier
+    // one needs no report to count as failed, because the job was delivered again.
+    let order = match named {
+        Some(named) => {
+            let name = queue.clone();
+            let compare = move |replica: &StateView<'_>| named.compare_live(replica, &name, job);
+            cx.local.read_linearizable(compare).await?
+        }
+        None => None,
+    };
+    match order {
+        Some(Ordering::Less) => return Ok(()),
+        Some(Ordering::Greater) => {
+            let detail = format!("{} has not had that attempt", message_id(job));
+            return Err(Problem::new(Code::NotKept, detail));
+        }
+        Some(Ordering::Equal) | None => {}
+    }
     if submit(0, body.will_retry, None).await? {
         return Ok(());
     }
@@ -101,10 +166,25 @@ async fn submit_report(
     };
     let read = move |(segments, coverage, now): (Vec<_>, String, Timestamp),
                      reader: &MessageHistory| {
-        Ok((amended_exit(reader, &segments, job)?, coverage, now))
+        let found = amended_exit(reader, &segments, job)?;
+        let exit = found
+            .as_ref()
+            .and_then(|(stored, _)| stored.record.exit.as_ref());
+        let order = match named.zip(exit) {
+            Some((named, exit)) if named.compare(exit.attempts, 0).is_lt() => {
+                named.compare(exit.attempts, count_undelivered(reader, &segments, job)?)
+            }
+            Some((named, exit)) => named.compare(exit.attempts, 0),
+            None => Ordering::Equal,
+        };
+        Ok((found, order, coverage, now))
     };
-    let (found, coverage, now) = cx.local.read_history(read_state, read).await?;
-    if let Some((mut stored, _)) = found
+    let (found, order, coverage, now) = cx.local.read_history(read_state, read).await?;
+    if order.is_lt() {
+        return Ok(());
+    }
+    if order.is_eq()
+        && let Some((mut stored, _)) = found
         && let Some(attempt @ 1..) = stored.record.exit.as_ref().map(|exit| exit.attempts)
     {
         // If the job already has a failure report, the queue's counters reflect that report's
@@ -118,10 +198,8 @@ async fn submit_report(
             ..Attempt::new(attempt, now, AttemptOutcome::Reported)
         };
         amend(&mut stored.record, &event);
-        let with_size = cx.local.has(Feature::RetainedFailedJobs);
         let is_first = earlier.is_none() && stored.record.deleted_with_error().is_some();
-        let exit = (is_first && cx.local.has(Feature::FailedJobs))
-            .then(|| checked_exit(&stored, now, with_size));
+        let exit = is_first.then(|| checked_exit(&stored, now, true));
         if submit(attempt, earlier.unwrap_or(body.will_retry), exit).await? {
             return Ok(());
         }
@@ -129,6 +207,26 @@ async fn submit_report(
     let id = message_id(job);
     let detail = format!("no delivery of {id} from {queue} is known: {coverage}");
     Err(Problem::new(Code::NotKept, detail))
+}
+
+/// Counts the job's recorded attempts that reached no worker.
+fn count_undelivered(
+    reader: &MessageHistory,
+    segments: &[(u64, HistorySegment)],
+    job: JobId,
+) -> io::Result<u32> {
+    let mut numbers = BTreeSet::new();
+    for (number, _) in segments.iter().filter(|(_, segment)| segment.covers(job)) {
+        reader.scan_message(*number, job, &mut |stored| {
+            if let Some(attempt) = stored.record.attempt
+                && attempt.outcome == AttemptOutcome::Undelivered
+            {
+                numbers.insert(attempt.number);
+            }
+            true
+        })?;
+    }
+    Ok(u32::try_from(numbers.len()).unwrap_or(u32::MAX))
 }
 
 /// Returns the report that a record contains.
@@ -193,7 +291,7 @@ pub(crate) fn amended_exit(
     Ok(Some((stored, resolution)))
 }
 
-/// `with_size` requires feature level 7.
+/// `with_size` is false for a segment that does not count the size of its failed jobs.
 pub(crate) fn checked_exit(
     stored: &StoredRecord,
     checked_at: Timestamp,

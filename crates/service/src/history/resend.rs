@@ -27,7 +27,7 @@ use crate::{
     failed_jobs::resolve::resolve_id,
     idempotency::request_id,
     local::StateView,
-    messages::send::{check_labels, respond},
+    messages::send::{check_labels, submit},
 };
 
 pub(crate) async fn resend(
@@ -95,7 +95,7 @@ pub(crate) async fn resend(
         let detail = format!("cannot send {id} again: {DEADLINE_ADVICE}");
         return Err(Problem::new(Code::NotKept, detail).with_field(DEADLINE_FIELD));
     }
-    let sent = respond(cx.local, &queue, &cx.local.execute(send).await?)?;
+    let sent = submit(cx.local, send).await?;
     if is_unresolved {
         // The copy exists, so the request has succeeded even if the original cannot be resolved
         // now. The leader's background check (`failed_jobs::review`) then resolves it later.

@@ -28,7 +28,7 @@ use crate::{
         self,
         render::summarize,
         scan::{READ_BYTES_MAX, SEEK_COST_BYTES, read_cost, within_read_limit},
-        search::{EXAMINED_MAX, SearchPosition, search as search_state},
+        search::{EXAMINED_MAX, SearchPosition, is_left_to_source, search as search_state},
     },
 };
 
@@ -253,7 +253,10 @@ impl Search {
         let max_retries = machine
             .settings(queue)
             .and_then(|(config, _)| config.policy.max_retries);
-        let matches = |view: &MessageView| self.matches(view, view.created, now);
+        let matches = |view: &MessageView| {
+            self.matches(view, view.created, now)
+                && !is_left_to_source(replica, queue, &self.query.list.filter, view)
+        };
         let state_of = |view: &MessageView| {
             if view.queue == *queue {
                 view.phase.into()

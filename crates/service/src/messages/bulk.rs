@@ -1,14 +1,14 @@
 //! Deleting, retrying, redriving and moving messages in bulk.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     time::Duration,
 };
 
 use tokio::time::{Instant, sleep};
 use trellis_api::{
     Code, Problem, Request,
-    bulk::{self, Progress, Verb},
+    bulk::{self, Progress, SkipReason, Skipped, Verb},
     fields::{parse_id, parse_queue},
     permissions::Permission,
     routes,
@@ -17,7 +17,10 @@ use trellis_api::{
 use trellis_queue::managed::{BulkCommand, BulkOperation, Cutoff, Phase, QueueError};
 use trellis_types::{JobId, TubeName, limits};
 
-use super::selections::Selection;
+use super::{
+    selections::Selection,
+    skipped::{remove_skipped, skipped_for},
+};
 use crate::{
     context::Context,
     local::{LocalQueues, StateView},
@@ -69,13 +72,7 @@ pub(crate) async fn act(
     let mut selection = match (&body.selection, ids, body.all) {
         (Some(text), None, false) => Selection::parse(cx.local, text, &queue)?,
         (None, Some(ids), false) => {
-            let done = act_on_ids(cx.local, &queue, ids, action).await?;
-            let (left, selection) = (0, None);
-            return Ok(Progress {
-                done,
-                left,
-                selection,
-            });
+            return act_on_ids(cx.local, &queue, ids, action).await;
         }
         (None, None, true) if matches!(body.action, Verb::Retry | Verb::Redrive) => {
             Selection::of_dead(cx.local, &queue, body.action == Verb::Redrive).await?
@@ -89,11 +86,13 @@ pub(crate) async fn act(
             return Err(Problem::new(Code::SelectionNeeded, detail).with_field("selection"));
         }
     };
-    let done = act_on_selection(cx.local, &mut selection, &action, CHANGED_PER_REQUEST_MAX).await?;
+    let outcome =
+        act_on_selection(cx.local, &mut selection, &action, CHANGED_PER_REQUEST_MAX).await?;
     Ok(Progress {
-        done,
+        done: outcome.done,
         left: selection.remaining(),
         selection: Some(selection.to_token()),
+        skipped: outcome.skipped,
     })
 }
 
@@ -128,21 +127,38 @@ async fn act_on_ids(
     queue: &TubeName,
     ids: &[String],
     action: BulkOperation,
-) -> Result<u64, Problem> {
+) -> Result<Progress, Problem> {
     let (count, max) = (ids.len(), limits::BULK_MESSAGES_MAX);
     if count > max {
         let detail = format!("the request has {count} messages; the limit is {max}");
         return Err(Problem::new(Code::BatchTooLarge, detail).with_field("ids"));
     }
     let jobs = ids.iter().map(|id| parse_id("ids", id));
-    let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
+    let jobs = jobs.collect::<Result<BTreeSet<_>, _>>()?;
     let name = queue.clone();
+    let checked_action = action.clone();
     let read = move |replica: &StateView<'_>| {
-        let exists = replica.machine.queue(&name, replica.now).is_some();
-        exists.then(|| replica.machine.cutoff())
+        replica.machine.tube_id(&name)?;
+        let mut eligible = Vec::new();
+        let mut skipped = Vec::new();
+        for &job in &jobs {
+            match replica.machine.bulk_obstacle(&name, job, &checked_action) {
+                Some(obstacle) => skipped_for(obstacle, job).add_to(&mut skipped),
+                None => eligible.push(job),
+            }
+        }
+        Some((eligible, skipped, replica.machine.cutoff()))
     };
-    let cutoff = local.read_queue(queue, read).await?;
-    execute(local, queue, jobs, None, cutoff, &action).await
+    let (eligible, mut skipped, cutoff) = local.read_queue(queue, read).await?;
+    let expected = eligible.len() as u64;
+    let done = execute(local, queue, eligible, None, cutoff, &action).await?;
+    Skipped::counted(SkipReason::Changed, expected.saturating_sub(done)).add_to(&mut skipped);
+    Ok(Progress {
+        done,
+        left: 0,
+        selection: None,
+        skipped,
+    })
 }
 
 async fn execute(
@@ -193,8 +209,15 @@ fn blame_target_queue(problem: Problem, action: &BulkOperation) -> Problem {
     }
 }
 
-/// Applies `action` to up to `limit` more messages of the selection, and returns how many were
-/// changed.
+/// What one step of an action on a selection has done.
+#[derive(Debug, Default)]
+pub struct StepOutcome {
+    /// The number of messages that were changed.
+    pub done: u64,
+    pub(crate) skipped: Vec<Skipped>,
+}
+
+/// Applies `action` to up to `limit` more messages of the selection.
 ///
 /// All of them are changed by a single command, so neither a refusal nor a crash of this node
 /// leaves a request half done.
@@ -203,7 +226,7 @@ pub async fn act_on_selection(
     selection: &mut Selection,
     action: &BulkOperation,
     limit: u64,
-) -> Result<u64, Problem> {
+) -> Result<StepOutcome, Problem> {
     let in_flight = matches!(
         action,
         BulkOperation::Delete {
@@ -214,6 +237,7 @@ pub async fn act_on_selection(
     let original = selection.clone();
     let search_start = Instant::now();
     let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
+    let mut outcome = StepOutcome::default();
     let limit = if selection.has_started_or_exceeds(CHANGED_PER_REQUEST_MAX) {
         limit.min(CHANGED_PER_STEP_MAX)
     } else {
@@ -230,18 +254,20 @@ pub async fn act_on_selection(
             PAGE_MESSAGES.min(capacity)
         };
         match selection.next_page(local, max, in_flight).await? {
-            Some(found) => {
-                let collected = jobs.len();
-                let found = found
-                    .iter()
-                    .filter(|view| in_flight || view.phase != Phase::InFlight);
-                jobs.extend(
-                    found
-                        .map(|view| view.job)
-                        .filter(|job| seen.insert(*job))
-                        .take(capacity),
-                );
-                selection.record_found(jobs.len() - collected);
+            Some(mut found) => {
+                found.retain(|view| {
+                    (in_flight || view.phase != Phase::InFlight) && !seen.contains(&view.job)
+                });
+                found.truncate(capacity);
+                seen.extend(found.iter().map(|view| view.job));
+                selection.record_found(found.len());
+                // A deletion's next pass would report the same messages again.
+                if !is_delete {
+                    let count = found.len();
+                    remove_skipped(local, selection, action, &mut found, &mut outcome.skipped)?;
+                    selection.record_skipped((count - found.len()) as u64);
+                }
+                jobs.extend(found.iter().map(|view| view.job));
             }
             // A deletion makes another pass, to find the messages that changed their state during
             // this one.
@@ -253,12 +279,12 @@ pub async fn act_on_selection(
         selection.search_again();
     }
     if jobs.is_empty() {
-        return Ok(0);
+        return Ok(outcome);
     }
     if !is_delete && original.is_at_start() && selection.remaining() > 0 {
         check_targets(local, original, action).await?;
     }
-    let done = execute(
+    outcome.done = execute(
         local,
         selection.queue(),
         jobs,
@@ -267,8 +293,8 @@ pub async fn act_on_selection(
         action,
     )
     .await?;
-    selection.record_changed(done);
-    Ok(done)
+    selection.record_changed(outcome.done);
+    Ok(outcome)
 }
 
 /// Checks that the selected messages fit into their target queues. This runs before the first step
@@ -285,8 +311,9 @@ async fn check_targets(
     )?;
     let start = Instant::now();
     while start.elapsed() < SEARCH_TIMEOUT
-        && let Some(found) = selection.next_page(local, PAGE_MESSAGES, false).await?
+        && let Some(mut found) = selection.next_page(local, PAGE_MESSAGES, false).await?
     {
+        remove_skipped(local, &selection, action, &mut found, &mut Vec::new())?;
         for message in found {
             if refuses_keys && message.key.is_some() && message.phase != Phase::InFlight {
                 return Err(QueueError::KeyWouldBeLost.into());
@@ -331,32 +358,8 @@ pub async fn purge_queue(
             &BulkOperation::Delete { include_in_flight },
             CHANGED_PER_STEP_MAX,
         )
-        .await?;
+        .await?
+        .done;
     }
     Ok(done)
-}
-
-/// Deletes the selected messages, including those in flight, before their queue is deleted.
-pub(crate) async fn delete_selected(
-    local: &LocalQueues,
-    mut selection: Selection,
-) -> Result<(), Problem> {
-    let done = act_on_selection(
-        local,
-        &mut selection,
-        &BulkOperation::Delete {
-            include_in_flight: true,
-        },
-        CHANGED_PER_REQUEST_MAX,
-    )
-    .await?;
-    match selection.remaining() {
-        0 => Ok(()),
-        left => {
-            let detail = format!(
-                "{done} messages were deleted and {left} remain: repeat this request with `selection`"
-            );
-            Err(Problem::new(Code::NotEmpty, detail).with_selection(selection.to_token()))
-        }
-    }
 }

@@ -34,15 +34,27 @@ pub(crate) async fn list(
         path: queue, query, ..
     } = request;
     let state = query.state.unwrap_or(MessageState::Dead);
+    let mut held_states = Vec::new();
+    if query.held && state == MessageState::Dead {
+        held_states = vec![MessageState::Ready, MessageState::Delayed];
+    }
+    let filter = Filter {
+        except_sources: query.except_sources,
+        ..Filter::default()
+    };
     let mut scan = Scan::start(cx.local, &queue, state).await?;
+    let mut is_held_only = false;
     let mut counts = CauseCounts::default();
     let mut cache = cx.local.scan_cache().lock(&queue).await;
     cache.names_without_error.start_scan();
     let deadline = Instant::now() + COUNT_TIMEOUT;
     loop {
-        let page = scan
-            .next_page(&Filter::default(), (BODIES_PER_READ, EXAMINED_MAX))
+        let mut page = scan
+            .next_page(&filter, (BODIES_PER_READ, EXAMINED_MAX))
             .await?;
+        if is_held_only {
+            page.retain(|(message, _)| message.dead_letter.is_some());
+        }
         // Messages without an error text are grouped by their job name instead.
         let (without_error, with_error): (Vec<_>, Vec<_>) = page
             .into_iter()
@@ -54,6 +66,12 @@ pub(crate) async fn list(
             with_names(cx.local, without_error, &mut cache.names_without_error).await?
         {
             counts.add_message(message, Some(name.to_string()));
+        }
+        if scan.next.is_none()
+            && let Some(state) = held_states.pop()
+        {
+            scan = Scan::start(cx.local, &queue, state).await?;
+            is_held_only = true;
         }
         if scan.next.is_none() || Instant::now() >= deadline {
             let calendar = cx.local.calendar(scan.now)?;

@@ -8,13 +8,12 @@ use trellis_api::{
     routes,
     send::SentMessages,
 };
-use trellis_queue::{
-    Feature,
-    managed::{self, DeadLetterReason, ImportedDeadLetter, ImportedState, QueuePosition},
+use trellis_queue::managed::{
+    self, DeadLetterReason, ImportedDeadLetter, ImportedState, QueuePosition,
 };
 use trellis_types::{Priority, Seconds, limits};
 
-use super::send::{check_labels, decode_body, respond};
+use super::send::{check_labels, decode_body, submit};
 use crate::{auth::access::Caller, context::Context, idempotency::request_id};
 
 /// The limit for imported delays and ages. It is the longest delay of a beanstalkd put.
@@ -54,13 +53,15 @@ pub(crate) async fn import(
         .local
         .read_linearizable(move |replica| replica.machine.is_queue(&name))
         .await?;
-    cx.local
-        .require_applied(Feature::ImportedState, "importing message history")?;
     if !exists {
         return Err(Problem::no_queue(queue.as_str()));
     }
     if messages.is_empty() {
-        return respond(cx.local, &queue, &[]);
+        return Ok(SentMessages {
+            messages: Vec::new(),
+            duplicates: 0,
+            refused: 0,
+        });
     }
     let _slot = cx.local.bulk_slot().await?;
     let send = managed::SendCommand {
@@ -68,7 +69,7 @@ pub(crate) async fn import(
         idempotency_key,
         messages,
     };
-    respond(cx.local, &queue, &cx.local.execute(send).await?)
+    submit(cx.local, send).await
 }
 
 fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::Message, Problem> {

@@ -10,7 +10,7 @@ use trellis_api::{
 use trellis_node::DeliveredMessage;
 use trellis_push::DeliveryKind;
 use trellis_queue::{
-    Feature, Protocol,
+    Protocol,
     managed::{self, MessageView, QueueView},
 };
 use trellis_types::{Seconds, Timestamp, TubeName, limits};
@@ -119,10 +119,8 @@ pub async fn pull_leases(
     let _waiting = (pull.wait != Some(Seconds(0)))
         .then(|| local.reserve_wait(caller))
         .transpose()?;
-    if local.cluster_has(Feature::ProvisionalLeases).await? {
-        // A later commit is no sign that this node will still see the result.
-        pull.provisional_after = Some(local.node()?.data_plane().delivery_lease_end());
-    }
+    // A later commit is no sign that this node will still see the result.
+    pull.provisional_after = Some(local.node()?.data_plane().delivery_lease_end());
     let (queue, is_replayable) = (pull.tube.clone(), pull.idempotency_key.is_some());
     let worker = pull.worker.clone();
     let delivered = local.execute(pull).await?;
@@ -145,10 +143,15 @@ pub async fn pull_leases(
             return Ok(leased);
         }
     }
+    let data_plane = local.node()?.data_plane();
+    // A lease may have ended during the wait for memory or the disk.
+    leased
+        .messages
+        .retain(|message| data_plane.is_in_flight(&message.view));
     guard.disarm();
     release_guard.disarm();
-    if let (Some(worker), Ok(node)) = (worker, local.node()) {
-        node.data_plane().record_pull(queue, worker);
+    if let Some(worker) = worker {
+        data_plane.record_pull(queue, worker);
     }
     Ok(leased)
 }

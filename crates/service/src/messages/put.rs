@@ -7,7 +7,10 @@ use trellis_api::{
     routes,
 };
 use trellis_node::PutJob;
-use trellis_queue::Command;
+use trellis_queue::{
+    Command,
+    managed::{Message, QueueError},
+};
 use trellis_types::{Priority, Seconds};
 
 use super::send::decode_body;
@@ -29,15 +32,27 @@ pub(crate) async fn put(
     }
     claim_tube(cx.local, cx.caller, &tube).await?;
     let put = Command::Put {
-        tube,
+        tube: tube.clone(),
         priority: Priority(job.priority.unwrap_or(1_024)),
         delay: Seconds(job.delay_s.unwrap_or(0)),
         ttr: Seconds(check_range("ttr_s", job.ttr_s.unwrap_or(60), 1..=u32::MAX)?),
-        body,
+        body: body.clone(),
     };
-    let detail = "the job was refused, because the tube or the cluster is at one of its limits";
-    let id = cx.local.execute(PutJob(put)).await?.map(message_id);
-    Ok(InsertedJob {
-        id: id.ok_or_else(|| Problem::new(Code::QueueFull, detail))?,
+    if let Some(job) = cx.local.execute(PutJob(put)).await? {
+        return Ok(InsertedJob {
+            id: message_id(job),
+        });
+    }
+    // The reply to a put has no reason, so look for the limit that still applies.
+    let message = Message::new(body, Priority(0), 0);
+    let error = (cx.local).read_local(|replica| replica.machine.send_error(&tube, &message));
+    Err(match error {
+        Ok(Some(error @ (QueueError::QueueFull | QueueError::KeyFull))) => {
+            cx.local.send_problem(&tube, &message, error)
+        }
+        _ => Problem::new(
+            Code::QueueFull,
+            "the job was refused, because the tube or the cluster is at one of its limits",
+        ),
     })
 }

@@ -7,7 +7,7 @@ use trellis_node::PinnedBody;
 use trellis_queue::managed::MessageView;
 use trellis_types::{Timestamp, TubeName};
 
-use super::search::{SearchPage, SearchPosition, search};
+use super::search::{SearchPage, SearchPosition, is_left_to_source, search};
 use crate::{history::cache::KnownNames, local::LocalQueues};
 
 /// The maximum number of message bodies that a scan pins (protects from deletion) in one read of
@@ -64,7 +64,10 @@ impl<'a> Scan<'a> {
         };
         let (queue, state, filter) = (self.queue.clone(), self.state, filter.clone());
         let read = self.local.read_page_after(self.now, move |replica| {
-            let matches = |view: &MessageView| filter.matches(view, replica.now);
+            let matches = |view: &MessageView| {
+                filter.matches(view, replica.now)
+                    && !is_left_to_source(replica, &queue, &filter, view)
+            };
             let found = within_read_limit(bounds, |bounds| {
                 search(replica, &queue, state, position, bounds, matches)
             })?;

@@ -3,7 +3,7 @@
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
-use trellis_api::{Problem, messages::MessageState};
+use trellis_api::{Problem, messages::MessageState, search::Filter};
 use trellis_queue::{MessageCursor, managed::MessageView};
 use trellis_types::TubeName;
 
@@ -26,6 +26,24 @@ pub(crate) struct SearchPage {
     /// Where to continue; `None` at the end.
     pub(crate) next: Option<SearchPosition>,
     pub(crate) examined: usize,
+}
+
+/// Whether [`Filter::except_sources`] omits a message from the results for `queue`. A source that
+/// the caller may not read does not count, because the caller would not find the message there.
+pub(crate) fn is_left_to_source(
+    replica: &StateView<'_>,
+    queue: &TubeName,
+    filter: &Filter,
+    message: &MessageView,
+) -> bool {
+    filter.except_sources.as_ref().is_some_and(|prefix| {
+        let source = replica.machine.listing_source(message.job);
+        source.is_some_and(|source| {
+            source != queue
+                && source.as_str().starts_with(prefix)
+                && replica.visibility.includes(source)
+        })
+    })
 }
 
 /// Finds up to `limit` matching messages in one state, examining at most `examined_max`. Returns

@@ -28,15 +28,14 @@ use super::{
     browse::render_listed,
     render::summarize,
     scan::{BODIES_PER_READ, examine_bodies, within_read_limit},
-    search::{EXAMINED_MAX, SearchPage, SearchPosition, search, search_keyed},
+    search::{EXAMINED_MAX, SearchPage, SearchPosition, is_left_to_source, search, search_keyed},
 };
 use crate::{
     context::Context,
     local::{LocalQueues, StateView},
 };
 
-/// The prefix of a token that filters by error or cause. Earlier releases would ignore that filter
-/// and act on all messages; with the prefix, they reject the token instead.
+/// The prefix of a token that filters by error or cause. Release 0.8.0 expects it.
 const ERROR_FILTER_PREFIX: &str = "3.";
 /// The same for a filter by name or text.
 const BODY_FILTER_PREFIX: &str = "5.";
@@ -63,14 +62,16 @@ pub(crate) async fn select(
     let mut sample = Vec::new();
     let mut counting = selection.clone();
     let mut is_complete = false;
+    let mut buried = 0;
     while start.elapsed() < COUNT_TIMEOUT {
         let missing = SAMPLE_SIZE.saturating_sub(sample.len());
         let page = counting.scan(cx.local, EXAMINED_MAX, missing, false);
-        let Some((found, count)) = page.await? else {
+        let Some((found, counts)) = page.await? else {
             is_complete = true;
             break;
         };
-        selection.count += count as u64;
+        selection.count += counts.all as u64;
+        buried += counts.buried as u64;
         sample.extend(found);
     }
     selection.is_counted = is_complete && selection.filters_errors();
@@ -85,6 +86,7 @@ pub(crate) async fn select(
     Ok(bulk::Selection {
         selection: selection.to_token(),
         count: selection.count,
+        buried,
         at_least: (!is_complete).then_some(true),
         sample: summarize(cx.local, sample, &Filter::default(), Encoding::Auto).await?,
         expires_at: cx.local.calendar(now)?.format(selection.expires_at()),
@@ -124,7 +126,7 @@ pub struct Selection {
     keyed: SearchProgress,
     /// The search for delayed messages if the selection has no `state`. It precedes the search for
     /// ready ones, so that a message that becomes due between two reads is still found. [`STATES`]
-    /// cannot be reordered instead, because earlier releases interpret the index in `search`.
+    /// cannot be reordered instead, because other nodes interpret the index in `search`.
     #[serde(default)]
     delayed: SearchProgress,
     /// If a deletion of the queue has started with this selection, the version of that queue.
@@ -152,6 +154,24 @@ impl Default for SearchProgress {
 impl From<Option<SearchPosition>> for SearchProgress {
     fn from(next: Option<SearchPosition>) -> Self {
         next.map_or(Self::Finished, Self::At)
+    }
+}
+
+/// The number of matches on one page of a search.
+#[derive(Clone, Copy, Default)]
+struct MatchCounts {
+    all: usize,
+    /// The part of `all` that is buried in the selection's own queue.
+    buried: usize,
+}
+
+impl MatchCounts {
+    fn with(self, view: &MessageView, queue: &TubeName) -> Self {
+        let is_buried = view.phase == Phase::Dead && view.queue == *queue;
+        Self {
+            all: self.all + 1,
+            buried: self.buried + usize::from(is_buried),
+        }
     }
 }
 
@@ -303,6 +323,11 @@ impl Selection {
     /// Adds to the number of messages that the action has changed.
     pub(crate) fn record_changed(&mut self, changed: u64) {
         self.done += changed;
+    }
+
+    /// Removes messages that the action has skipped from the number that it may change.
+    pub(crate) fn record_skipped(&mut self, skipped: u64) {
+        self.count = self.count.saturating_sub(skipped);
     }
 
     /// Adds to the number of messages found in the current pass.
@@ -463,7 +488,7 @@ impl Selection {
         limit: usize,
         keep: usize,
         in_flight: bool,
-    ) -> Result<Option<(Vec<MessageView>, usize)>, Problem> {
+    ) -> Result<Option<(Vec<MessageView>, MatchCounts)>, Problem> {
         let Some(state) = self.current_state(in_flight) else {
             self.search = (STATES.len(), SearchPosition::default());
             return Ok(None);
@@ -483,7 +508,7 @@ impl Selection {
         };
         let reading = local.read_page(move |replica| {
             let (queue, bounds) = (&selection.queue, (limit, EXAMINED_MAX));
-            let count = Cell::new(0);
+            let count = Cell::new(MatchCounts::default());
             let wanted = |view: &MessageView| {
                 // Exclude the messages that the bulk command would skip, or every pass would find
                 // them again.
@@ -491,7 +516,8 @@ impl Selection {
                     && replica
                         .machine
                         .precedes_cutoff(view.job, selection.cutoff())
-                    && count.replace(count.get() + 1) < candidates_max
+                    && !is_left_to_source(replica, queue, &selection.filter, view)
+                    && count.replace(count.get().with(view, queue)).all < candidates_max
             };
             let includes_in_flight = in_flight || state == MessageState::InFlight;
             let find = |bounds: (usize, usize)| match stage {
@@ -548,7 +574,9 @@ impl Selection {
                 .then_some(view)
         })
         .await?;
-        let count = matching.len();
+        let count = (matching.iter()).fold(MatchCounts::default(), |counts, view| {
+            counts.with(view, &self.queue)
+        });
         matching.truncate(keep);
         Ok(Some((matching, count)))
     }

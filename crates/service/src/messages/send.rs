@@ -13,11 +13,8 @@ use trellis_api::{
     send::{Dedup, DedupMode, NewMessage, SendStatus, SentMessage, SentMessages},
     trace::{TRACEPARENT, is_traceparent},
 };
-use trellis_queue::{
-    Feature,
-    managed::{self, SendOutcome},
-};
-use trellis_types::{JobId, Priority, TubeName, limits};
+use trellis_queue::managed::{self, SendOutcome};
+use trellis_types::{JobId, Priority, limits};
 
 use crate::{
     context::Context,
@@ -76,19 +73,12 @@ pub(crate) async fn send(
         let detail = format!("the bodies total {bytes} bytes; the limit is {max}");
         return Err(Problem::new(Code::BatchTooLarge, detail).with_field("messages"));
     }
-    let mut modes = messages
-        .iter()
-        .filter_map(|message| Some(message.dedup?.mode));
-    if modes.any(|mode| mode == managed::DedupMode::Latest) {
-        let subject = "the deduplication mode latest";
-        cx.local.require(Feature::LatestMessage, subject).await?;
-    }
     let send = managed::SendCommand {
-        tube: queue.clone(),
+        tube: queue,
         idempotency_key,
         messages,
     };
-    respond(cx.local, &queue, &cx.local.execute(send).await?)
+    submit(cx.local, send).await
 }
 
 /// Adds the `traceparent` header as a label, if it fits and the message has no such label.
@@ -200,22 +190,23 @@ fn parse_dedup(dedup: Dedup) -> Result<managed::Dedup, Problem> {
     })
 }
 
-/// Builds the response from the outcome of each message. If every message was refused, the whole
-/// request fails with the first error.
-pub(crate) fn respond(
+/// Sends the messages, and builds the response from the outcome of each. If every message was
+/// refused, the whole request fails with the first error.
+pub(crate) async fn submit(
     local: &LocalQueues,
-    queue: &TubeName,
-    sent: &[SendOutcome],
+    send: managed::SendCommand,
 ) -> Result<SentMessages, Problem> {
-    let first = sent.first().copied();
-    let refusal = |sent: &SendOutcome| match sent {
-        SendOutcome::Refused(refusal) => Some(*refusal),
-        _ => None,
+    let sent = local.execute(send.clone()).await?;
+    let queue = &send.tube;
+    let refusal = |sent: &SendOutcome, message| {
+        let error = sent.job().err()?;
+        Some(local.send_problem(queue, message, error))
     };
-    if let Some(error) = first.as_ref().and_then(refusal)
-        && sent.iter().all(|sent| refusal(sent).is_some())
+    if sent.iter().all(|sent| sent.job().is_err())
+        && let Some((first, message)) = sent.first().zip(send.messages.first())
+        && let Some(problem) = refusal(first, message)
     {
-        return Err(Problem::from(error));
+        return Err(problem);
     }
     let count = |wanted: SendStatus| sent.iter().filter(|sent| status(sent) == wanted).count();
     let duplicates = count(SendStatus::Duplicate);
@@ -229,18 +220,22 @@ pub(crate) fn respond(
             MessageState::Dead
         })
     };
-    let results = sent.iter().map(|sent| SentMessage {
-        id: sent.job().ok().map(message_id),
-        replaced: match sent {
-            SendOutcome::Replaced { old, .. } => Some(message_id(*old)),
-            _ => None,
-        },
-        status: status(sent),
-        state: match sent {
-            SendOutcome::Duplicate(job) => state_of(*job),
-            _ => None,
-        },
-        code: refusal(sent).map(|refusal| Problem::from(refusal).code()),
+    let results = sent.iter().zip(&send.messages).map(|(sent, message)| {
+        let problem = refusal(sent, message);
+        SentMessage {
+            id: sent.job().ok().map(message_id),
+            replaced: match sent {
+                SendOutcome::Replaced { old, .. } => Some(message_id(*old)),
+                _ => None,
+            },
+            status: status(sent),
+            state: match sent {
+                SendOutcome::Duplicate(job) => state_of(*job),
+                _ => None,
+            },
+            code: problem.as_ref().map(Problem::code),
+            detail: problem.map(|problem| problem.detail().to_owned()),
+        }
     });
     Ok(SentMessages {
         messages: results.collect(),

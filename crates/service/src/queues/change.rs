@@ -7,10 +7,7 @@ use trellis_api::{
     sqs::{self, SqsSettings},
 };
 use trellis_push::{Annotations, DeliveryKind, SqsAnnotations};
-use trellis_queue::{
-    Feature,
-    managed::{ManagedView, Policy},
-};
+use trellis_queue::managed::{ManagedView, Policy};
 use trellis_types::TubeName;
 
 use crate::local::LocalQueues;
@@ -67,8 +64,15 @@ pub(super) fn apply(
                 ),
                 None => Policy::default(),
             };
+            // Only a conversion for SQS clients changes `exhausted` without being asked to.
+            let unconverted = if changes.sqs.is_some() {
+                previous_sqs
+            } else {
+                previous
+            };
             Policy {
                 concurrency,
+                exhausted: unconverted.map_or(defaults.exhausted, |queue| queue.policy.exhausted),
                 ..defaults
             }
         }
@@ -77,7 +81,6 @@ pub(super) fn apply(
     let Some(changed) = changes.sqs else {
         return Ok((policy, stored));
     };
-    local.require_applied(Feature::Sqs, "an SQS queue")?;
     if let Some(mismatch) = sqs::mismatch(name, &policy) {
         let detail =
             format!("with these settings the queue {mismatch}, which SQS clients do not expect");

@@ -10,7 +10,7 @@ use trellis_api::{
 use trellis_push::{
     Annotations, Consumer as StoredConsumer, DeliveryKind, Headers, Schedule, Secret, url_origin,
 };
-use trellis_queue::{Feature, managed::Policy};
+use trellis_queue::managed::Policy;
 use trellis_types::TubeName;
 
 use super::{render, settings::update};
@@ -205,7 +205,7 @@ pub(super) async fn validate(
     let headers = body.headers.as_ref().map(Headers::parse).transpose();
     let headers = headers.map_err(|reason| Problem::malformed("headers", reason))?;
     if headers.as_ref().is_some_and(|value| !value.is_empty()) {
-        check_url_option(local, body.kind, "headers").await?;
+        check_url_option(body.kind, "headers")?;
     }
     if let Some(prefix) = body.id_prefix.as_ref().filter(|value| !value.is_empty()) {
         // A period would be ambiguous in the signed text, where it separates the ID from the
@@ -217,25 +217,18 @@ pub(super) async fn validate(
             );
             return Err(Problem::malformed("id_prefix", detail));
         }
-        check_url_option(local, body.kind, "id_prefix").await?;
+        check_url_option(body.kind, "id_prefix")?;
     }
     Ok((given, headers))
 }
 
-/// Checks an option that only webhooks have. It requires feature level 3, because nodes of earlier
-/// releases would ignore it when they deliver.
-async fn check_url_option(
-    local: &LocalQueues,
-    kind: ConsumerKind,
-    field: &str,
-) -> Result<(), Problem> {
+/// Checks an option that only webhooks have.
+fn check_url_option(kind: ConsumerKind, field: &str) -> Result<(), Problem> {
     if kind != ConsumerKind::Url {
         let detail = format!("only the kind \"url\" accepts `{field}`");
         return Err(Problem::contradiction(field, &detail));
     }
-    local
-        .require(Feature::WebhookOptions, &format!("`{field}`"))
-        .await
+    Ok(())
 }
 
 /// The result of [`put_schedule_queue`].
@@ -320,7 +313,7 @@ pub(crate) async fn mark_schedule_queue(
 }
 
 async fn new_secret(cx: &Context<'_>, kind: &str, queue: &TubeName) -> Result<Secret, Problem> {
-    let request = lenient_request_id(cx, kind, queue.as_str()).await?;
+    let request = lenient_request_id(cx, kind, queue.as_str());
     Ok(Secret::random().generated_by(
         request.map(|key| key.scoped_hash.unwrap_or(key.hash)),
         cx.local.push()?.unix_time(),

@@ -9,7 +9,7 @@ use trellis_api::{
     tokens::Access,
 };
 use trellis_queue::{
-    Feature, Machine,
+    Machine,
     managed::{Policy, QueueError, SetQueue},
 };
 use trellis_types::{TubeName, limits, shell_word};
@@ -91,7 +91,6 @@ async fn prepare(
     if local.read_local(|replica| is_queue(replica.machine, name))?? {
         return Ok(None);
     }
-    local.require_applied(Feature::AutomaticConversion, "automatic conversion")?;
     let caller = caller.clone();
     let name = name.clone();
     local

@@ -4,20 +4,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use trellis_api::{Code, Precondition, Problem, Request, routes};
-use trellis_queue::{
-    Feature,
-    managed::{DropQueue, ManagedView, Policy, Purge, QueueError, SetQueue},
-};
+use trellis_queue::managed::{DropQueue, Purge, QueueError};
 use trellis_types::TubeName;
 
-use super::settings::{ATTEMPTS_MAX, update};
-use crate::{
-    context::Context,
-    local::LocalQueues,
-    messages::{bulk::delete_selected, selections::Selection},
-};
-
-const REOPEN_INTERVAL: Duration = Duration::from_secs(1);
+use crate::{context::Context, local::LocalQueues, messages::selections::Selection};
 /// How long one request waits for a deletion to finish.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -87,14 +77,6 @@ async fn remove(
             (*selection, Some(managed.totals.arrivals()))
         }
     };
-    if !local.has(Feature::PurgeOnDelete) {
-        // Run the steps in their own task. Otherwise a client that disconnects would leave the
-        // queue closed.
-        let removing = remove_in_steps(local.clone(), name.clone(), managed, selection);
-        return tokio::spawn(removing)
-            .await
-            .map_err(|_| Problem::unexpected())?;
-    }
     let started = drop_queue(local, name, managed.version, Some(Purge { arrivals })).await;
     started.map_err(|problem| match problem.code() {
         Code::NotEmpty => not_all_selected(),
@@ -122,74 +104,6 @@ async fn wait_until_deleted(local: &LocalQueues, selection: &Selection) -> Resul
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
-}
-
-/// Closes, empties and drops the queue with separate commands, because the single command requires
-/// feature level 3.
-async fn remove_in_steps(
-    local: LocalQueues,
-    name: TubeName,
-    managed: ManagedView,
-    mut selection: Selection,
-) -> Result<(), Problem> {
-    // The queue is closed so that no message arrives while it is emptied. After a failure, it is
-    // reopened only if it was open before.
-    let was_open = !managed.policy.closed;
-    let removing = async {
-        let mut version = managed.version;
-        if was_open {
-            let close = SetQueue {
-                tube: name.clone(),
-                version: Some(version),
-                policy: Policy {
-                    closed: true,
-                    ..managed.policy
-                },
-                salt: 0,
-                queues_max: None,
-                annotations: managed.annotations,
-            };
-            version = local.execute(close).await?;
-        }
-        // A message may have arrived before the queue was closed.
-        let closed = local.queue(&name).await?.0.and_then(|view| view.managed);
-        if !selection
-            .widen_to_queue(&local, closed.map_or(0, |queue| queue.totals.arrivals()))
-            .await?
-        {
-            return Err(not_all_selected());
-        }
-        delete_selected(&local, selection).await?;
-        drop_queue(&local, &name, version, None).await
-    };
-    let removed = removing.await;
-    if was_open && let Err(problem) = &removed {
-        // A command without a reply may still take effect, so wait before reopening.
-        reopen(&local, &name, problem.code().is_cluster_unavailable()).await;
-    }
-    removed
-}
-
-/// Reopens the queue after a failed deletion. It retries for a few seconds, because an election may
-/// be in progress.
-async fn reopen(local: &LocalQueues, name: &TubeName, mut should_wait: bool) {
-    let open = |managed: Option<&ManagedView>| {
-        let managed = managed.ok_or_else(|| Problem::no_queue(name.as_str()))?;
-        let policy = Policy {
-            closed: false,
-            ..managed.policy.clone()
-        };
-        Ok((policy, managed.annotations.clone()))
-    };
-    for _ in 0..ATTEMPTS_MAX {
-        if std::mem::replace(&mut should_wait, true) {
-            sleep(REOPEN_INTERVAL).await;
-        }
-        match update(local, name, open).await {
-            Err(problem) if problem.code() != Code::QueueNotFound => {}
-            _ => return,
-        }
-    }
 }
 
 async fn drop_queue(

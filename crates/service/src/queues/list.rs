@@ -40,7 +40,8 @@ pub(crate) async fn list(
         let data_plane = node.data_plane();
         let (unused, census) =
             tokio::join!(data_plane.unused_tubes(None), data_plane.count_workers());
-        let (node, push, caller) = (node.clone(), cx.local.push()?.clone(), cx.caller.clone());
+        let node = node.clone();
+        let caller = cx.caller.clone();
         let reading = cx.local.slot(Work::Page).await?.run(move |_slot| {
             let may_read = |queue: &str| caller.may(Permission::Queue(Access::Read, queue));
             let reported = node.data_plane().tubes_with_refused_reports();
@@ -51,7 +52,7 @@ pub(crate) async fn list(
                         || queue.ready + queue.delayed + queue.in_flight + queue.buried > 0
                         || reported.contains(queue.name.as_str())
                 });
-                add_statuses(&node, Some(&push), &census, &caller, queues);
+                add_statuses(&node, &census, &caller, queues);
                 queues.retain(|queue| {
                     queue
                         .status
@@ -70,7 +71,7 @@ pub(crate) async fn list(
             };
             let mut page = list_page(&node, filter, order, limit);
             if !query.needs_attention {
-                add_statuses(&node, Some(&push), &census, &caller, &mut page.queues);
+                add_statuses(&node, &census, &caller, &mut page.queues);
             }
             let series = query
                 .range

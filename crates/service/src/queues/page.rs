@@ -307,6 +307,7 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
         last_failure: None,
         dead: view.buried + dead_letters.elsewhere,
         ready_dead_letters: dead_letters.ready,
+        held_dead_letters: dead_letters.held,
         status: None,
     })
 }

@@ -1,23 +1,23 @@
 //! Validates a change to a queue without applying it.
 //!
-//! This is a route rather than a parameter of `PATCH`, because earlier releases would ignore the
-//! parameter and apply the change.
+//! This is a route rather than a parameter of `PATCH`, because a node that does not know a
+//! parameter would ignore it and apply the change.
 
 use trellis_api::{
-    Code, Problem, Request, fields::message_id, from_body::BodySample, queues::Preview, routes,
+    Problem, Request, fields::message_id, from_body::BodySample, queues::Preview, routes,
     settings::Settings,
 };
 use trellis_push::{Annotations, Secret};
 use trellis_queue::{
-    Feature, WaitingCursor,
-    managed::{BodyRule, ExhaustedAction, Policy, QueueError, SetQueue},
+    WaitingCursor,
+    managed::{BodyRule, Policy, SetQueue},
 };
 use trellis_types::{Seconds, TubeName, limits};
 
 use super::{
     change::{self, Omitted},
     consumer,
-    settings::{check_dead_letter_queue, check_fifo, check_level},
+    settings::{check_dead_letter_queue, check_fifo},
 };
 use crate::{context::Context, messages::scan::examine_bodies};
 
@@ -40,9 +40,6 @@ pub(crate) async fn preview(
         ..
     } = request;
     let (view, _) = cx.local.queue(&name).await?;
-    let converts_jobs = view.as_ref().is_some_and(|view| {
-        view.managed.is_none() && view.ready + view.delayed + view.in_flight + view.buried > 0
-    });
     let managed = view.and_then(|view| view.managed);
     let before = managed.as_ref().map(|managed| managed.policy.clone());
     let before = before.unwrap_or_default();
@@ -55,7 +52,6 @@ pub(crate) async fn preview(
     )?;
     check_dead_letter_queue(cx.local, cx.caller, &name, managed.as_ref(), &policy)?;
     check_fifo(&name, managed.as_ref(), &policy)?;
-    check_level(cx.local, &policy)?;
     let mut set = SetQueue {
         tube: name.clone(),
         version: None,
@@ -69,20 +65,8 @@ pub(crate) async fn preview(
         queues_max: None,
         annotations,
     };
-    let (checked, is_lazy) = cx.local.read_local(|replica| {
-        (
-            replica.machine.check_set_queue(&set),
-            replica.machine.has(Feature::LazyConversion),
-        )
-    })?;
-    if checked == Err(QueueError::MemoryFull) && converts_jobs && !is_lazy {
-        let detail = format!(
-            "there is not enough memory to convert this tube's jobs; to convert a tube of any size, first {}",
-            cx.local.finish_advice()
-        );
-        return Err(Problem::new(Code::MemoryFull, detail));
-    }
-    checked?;
+    cx.local
+        .read_local(|replica| replica.machine.check_set_queue(&set))??;
     let mut same_headers = false;
     if let Some(consumer) = &change.consumer {
         let valid = consumer::validate(cx.local, &name, consumer).await?;
@@ -96,8 +80,9 @@ pub(crate) async fn preview(
         cx.local
             .read_local(|replica| replica.machine.check_set_queue(&set))??;
     }
-    let starts_dropping =
-        managed.is_some() && !before.drops_exhausted() && policy.drops_exhausted();
+    let starts_dropping = managed.is_some()
+        && ((policy.drops_exhausted() && !before.drops_exhausted())
+            || (policy.drops_rejected() && !before.drops_rejected()));
     let is_shorter = |new: &Seconds| before.retention.is_none_or(|old| new.0 < old.0);
     let retention = policy.retention.filter(is_shorter);
     let history_limits = |policy: &Policy| {
@@ -112,7 +97,7 @@ pub(crate) async fn preview(
     let now = cx.local.catch_up().await?;
     let soon = now.after(EXPIRY_LOOKAHEAD);
     let mut preview = Preview {
-        settings: Some(resulting_settings(cx, &name, policy.clone())?),
+        settings: Some(Settings::from(&policy)),
         starts_dropping,
         same_headers,
         ..Preview::default()
@@ -141,25 +126,6 @@ pub(crate) async fn preview(
         (preview, next) = read.await?;
     }
     Ok(preview)
-}
-
-/// Returns the settings that `policy` results in. If `exhausted` is unset, it gets the same default
-/// as in `apply`: bury if the tube has ever had jobs, and otherwise drop.
-fn resulting_settings(
-    cx: &Context<'_>,
-    name: &TubeName,
-    mut policy: Policy,
-) -> Result<Settings, Problem> {
-    let tube = cx
-        .local
-        .read_local(|replica| replica.machine.tube(name, replica.now))?;
-    let has_had_jobs = tube.is_some_and(|tube| tube.total_jobs > 0);
-    policy.exhausted.get_or_insert(if has_had_jobs {
-        ExhaustedAction::Bury
-    } else {
-        ExhaustedAction::Drop
-    });
-    Ok(Settings::from(&policy))
 }
 
 /// Returns what `rule` finds in the newest messages.

@@ -27,7 +27,7 @@ pub(crate) async fn queue(
         Ok(node) => {
             let census = node.data_plane().count_workers().await;
             let names = std::slice::from_ref(&view.name);
-            assess(node, local.push().ok(), &census, caller, names).pop()
+            assess(node, &census, caller, names).pop()
         }
         Err(_) => None,
     };
@@ -52,8 +52,8 @@ pub(crate) async fn queue(
     let dead_letters = local.read_local(|replica| replica.machine.dead_letter_counts(&view.name));
     let dead_letters = dead_letters.unwrap_or_default();
     let workers_wanted = local.node().ok().and_then(|node| {
-        let data_plane = node.data_plane();
-        data_plane.with_machine(|machine| data_plane.workers_wanted(machine, &view.name, now))?
+        node.data_plane()
+            .with_machine(|machine| machine.workers_wanted_at_own_pace(&view.name, now))?
     });
     Queue {
         name: view.name.to_string(),
@@ -85,6 +85,7 @@ pub(crate) async fn queue(
             .map_or(0, |counters| counters.undismissed()),
         dead: view.buried + dead_letters.elsewhere,
         ready_dead_letters: dead_letters.ready,
+        held_dead_letters: dead_letters.held,
         last_failure: managed
             .and_then(|managed| managed.last_failure.as_ref())
             .and_then(|failure| Some(last_failure(failure, local.calendar(now).ok()?))),

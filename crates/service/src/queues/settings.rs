@@ -9,7 +9,7 @@ use trellis_api::{
     sqs::has_fifo_name,
 };
 use trellis_push::Annotations;
-use trellis_queue::managed::{ManagedView, Policy, QueueView, SetQueue};
+use trellis_queue::managed::{ExhaustedAction, ManagedView, Policy, QueueView, SetQueue};
 use trellis_types::{Seconds, Timestamp, TubeName, limits};
 
 use super::{
@@ -141,13 +141,6 @@ pub(super) fn check_fifo(
     }
 }
 
-pub(super) fn check_level(local: &LocalQueues, policy: &Policy) -> Result<(), Problem> {
-    let newest = policy.clone().restrict_to(0);
-    newest.map_or(Ok(()), |(feature, name)| {
-        local.require_applied(feature, name)
-    })
-}
-
 async fn change(
     local: &LocalQueues,
     caller: &Caller,
@@ -161,7 +154,6 @@ async fn change(
         let (policy, annotations) = modify(managed)?;
         check_dead_letter_queue(local, caller, name, managed, &policy)?;
         check_fifo(name, managed, &policy)?;
-        check_level(local, &policy)?;
         Ok((policy, annotations))
     });
     changed.await?;
@@ -210,7 +202,10 @@ pub async fn update_queue<E: From<Problem>>(
     for _ in 0..ATTEMPTS_MAX {
         let (view, _) = local.queue(name).await?;
         let managed = view.and_then(|view| view.managed);
-        let (policy, annotations) = modify(managed.as_ref())?;
+        let (mut policy, annotations) = modify(managed.as_ref())?;
+        if managed.is_none() {
+            policy.exhausted.get_or_insert(ExhaustedAction::Bury);
+        }
         let set = SetQueue {
             tube: name.clone(),
             version: Some(managed.map_or(0, |managed| managed.version)),

@@ -11,13 +11,10 @@ use trellis_api::{
     status::{LastFailure, QueueCondition, QueueStatus, error_line},
 };
 use trellis_node::{Node, WorkerCensus};
-use trellis_push::{Annotations, DeliveryKind, OutgoingMode, Push};
-use trellis_queue::{
-    Feature,
-    managed::{
-        DeliveryBlocker, FailureRecord, ManagedView, MessageView, PerKeyPolicy, Phase,
-        QueueActivity, QueueError, QueueView, Resolution,
-    },
+use trellis_push::{Annotations, DeliveryKind, OutgoingMode};
+use trellis_queue::managed::{
+    DeliveryBlocker, FailureRecord, ManagedView, MessageView, PerKeyPolicy, Phase, QueueActivity,
+    QueueError, QueueView, Resolution,
 };
 use trellis_types::{Timestamp, TubeName, shell_word};
 
@@ -77,11 +74,10 @@ pub(super) struct StatusAndWorkers {
     pub(super) workers_found: u64,
 }
 
-/// Assesses each queue as this node has applied it. `push` supplies webhook errors below feature
-/// level 4, which does not replicate them. A status names only queues that `caller` may read.
+/// Assesses each queue as this node has applied it. A status names only queues that `caller` may
+/// read.
 pub(super) fn assess(
     node: &Node,
-    push: Option<&Push>,
     census: &WorkerCensus,
     caller: &Caller,
     names: &[TubeName],
@@ -98,9 +94,9 @@ pub(super) fn assess(
             let states = names
                 .iter()
                 .map(|name| (machine.activity(name, now), machine.longest_key(name)));
-            (states.collect::<Vec<_>>(), now, machine.feature_level())
+            (states.collect::<Vec<_>>(), now)
         });
-        let Some((states, now, level)) = read else {
+        let Some((states, now)) = read else {
             break;
         };
         // The annotations are parsed after the read, because the read blocks `apply`.
@@ -121,13 +117,7 @@ pub(super) fn assess(
                 has_refused_report: reported.contains(name),
             };
             let found = activity.map(|activity| {
-                let queue = &activity.queue;
-                let error = if Feature::LastFailure.is_enabled_at(level) {
-                    receiver_error(queue, now)
-                } else {
-                    push.zip(queue.managed.as_ref())
-                        .and_then(|(push, view)| push.current_error(&queue.name, view.totals.done))
-                };
+                let error = receiver_error(&activity.queue, now);
                 status(&activity, &WebhookState { outgoing, error }, &observed, now)
             });
             assessments.push(StatusAndWorkers {
@@ -140,11 +130,9 @@ pub(super) fn assess(
     assessments
 }
 
-/// Sets the status and the workers of the listed queues, which must belong to this group. Without
-/// `push`, a failing webhook is reported only from feature level 4.
+/// Sets the status and the workers of the listed queues, which must belong to this group.
 pub fn add_statuses(
     node: &Node,
-    push: Option<&Push>,
     census: &WorkerCensus,
     caller: &Caller,
     queues: &mut [QueueSummary],
@@ -153,7 +141,7 @@ pub fn add_statuses(
         .iter_mut()
         .filter_map(|queue| Some((TubeName::parse(queue.name.as_bytes()).ok()?, queue)));
     let (names, queues): (Vec<_>, Vec<_>) = named.unzip();
-    let assessments = assess(node, push, census, caller, &names);
+    let assessments = assess(node, census, caller, &names);
     for (queue, assessment) in queues.into_iter().zip(assessments) {
         queue.status = assessment.status;
         queue.workers = assessment.workers;
@@ -182,10 +170,7 @@ fn unresolved_failure(queue: &QueueView, now: Timestamp) -> Option<&FailureRecor
     let managed = queue.managed.as_ref()?;
     let has_work = queue.ready + queue.delayed + queue.in_flight > 0;
     // Unless the policy dropped the message, an operator has dealt with it.
-    let policy = &managed.policy;
-    let drops = policy.dead_letter_queue.is_none()
-        && policy.exhausted == Some(trellis_queue::managed::ExhaustedAction::Drop);
-    let has_cause = managed.has_failed_message || drops;
+    let has_cause = managed.has_failed_message || managed.policy.drops_rejected();
     managed.last_failure.as_deref().filter(|failure| {
         failure.streak > 0
             && failure.done == managed.totals.done
@@ -264,7 +249,9 @@ fn status(
             obstacle => failing_status(activity, now).or(obstacle),
         },
     };
-    let refused = activity.send_error.map(send_error_status);
+    let refused = activity
+        .send_error
+        .map(|error| send_error_status(error, queue.buried));
     let all = [
         stopped,
         dropping,
@@ -278,14 +265,45 @@ fn status(
     ];
     // Alerts select by code. A backlog must not hide its cause, such as failing deliveries, and a
     // harmless condition, such as a concurrency limit, must not hide a backlog.
-    match (all.into_iter().flatten().reduce(combine), backlog) {
+    let condition = match (all.into_iter().flatten().reduce(combine), backlog) {
         (Some(cause), Some(backlog)) if cause.needs_attention || !backlog.needs_attention => {
-            combine(cause, backlog)
+            Some(combine(cause, backlog))
         }
-        (Some(harmless), Some(backlog)) => combine(backlog, harmless),
-        (Some(only), None) | (None, Some(only)) => only,
-        (None, None) => normal_status(activity, now),
+        (Some(harmless), Some(backlog)) => Some(combine(backlog, harmless)),
+        (cause, backlog) => cause.or(backlog),
+    };
+    match (condition, buried_status(activity)) {
+        (Some(condition), Some(buried)) => combine(condition, buried),
+        (None, Some(buried)) if buried.needs_attention => buried,
+        (None, Some(buried)) => combine(normal_status(activity, now), buried),
+        (condition, None) => condition.unwrap_or_else(|| normal_status(activity, now)),
     }
+}
+
+/// Buried messages need attention while the queue is adding failed ones to them. Older ones are
+/// only counted, because an operator may be keeping them on purpose.
+fn buried_status(activity: &QueueActivity) -> Option<QueueStatus> {
+    let queue = &activity.queue;
+    if queue.buried == 0 {
+        return None;
+    }
+    let buries_failures = queue.managed.as_ref().is_some_and(|managed| {
+        managed.policy.dead_letter_queue.is_none() && !managed.policy.drops_rejected()
+    });
+    let needs_attention = buries_failures && activity.recent.died > 0;
+    let verb = if queue.buried == 1 { "is" } else { "are" };
+    let mut detail = format!("{} {verb} buried.", job_count(queue.buried));
+    if needs_attention {
+        detail += &format!(
+            " See `trellis queues dead-letters {}`.",
+            shell_word(&queue.name)
+        );
+    }
+    Some(new_status(
+        QueueCondition::HoldsDeadLetters,
+        needs_attention,
+        detail,
+    ))
 }
 
 fn refused_report_status(tube: &TubeName, observed: &Observations) -> Option<QueueStatus> {
@@ -320,7 +338,10 @@ fn unread_key_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueSt
 
 fn full_key_status(activity: &QueueActivity) -> Option<QueueStatus> {
     let key = activity.full_key.as_ref()?;
-    let detail = format!("Key {key:?} has reached per_key.max_messages and refuses new jobs.");
+    let mut detail = format!("Key {key:?} has reached per_key.max_messages and refuses new jobs.");
+    if activity.full_key_has_buried {
+        detail += " Its buried jobs count toward that limit.";
+    }
     Some(new_status(QueueCondition::Full, true, detail))
 }
 
@@ -442,13 +463,13 @@ fn failed_jobs_status(activity: &QueueActivity) -> Option<QueueStatus> {
                 ""
             };
             format!(
-                "Jobs in {period}: {failed} failed{overlap}, {} succeeded.",
+                "Jobs in {period}: {failed} failed{overlap}, {} done.",
                 done - failed
             )
         }
         (Some((failed, done)), _) => {
             format!(
-                "Jobs in {period}: {failed} failed and unresolved, {} succeeded.",
+                "Jobs in {period}: {failed} failed and unresolved, {} done.",
                 done - failed
             )
         }
@@ -667,7 +688,7 @@ fn describe_blocker(message: &MessageView, now: Timestamp) -> String {
     }
 }
 
-fn send_error_status(refusal: QueueError) -> QueueStatus {
+fn send_error_status(refusal: QueueError, buried: u64) -> QueueStatus {
     match refusal {
         QueueError::Closed => new_status(
             QueueCondition::Closed,
@@ -675,7 +696,10 @@ fn send_error_status(refusal: QueueError) -> QueueStatus {
             "The queue is closed to new jobs.",
         ),
         _ => {
-            let detail = format!("New jobs are refused: {}.", Problem::from(refusal).detail());
+            let mut detail = format!("New jobs are refused: {}.", Problem::from(refusal).detail());
+            if refusal == QueueError::QueueFull && buried > 0 {
+                detail += " Buried jobs count toward that limit.";
+            }
             new_status(QueueCondition::Full, true, detail)
         }
     }

@@ -14,7 +14,7 @@ use http::{Method, StatusCode};
 use serde_json::{Map, Value};
 use tokio::time::sleep;
 use trellis_api::{
-    Code, Operation as _, Params, Problem, RawRequest, RawResponse, Request, Route,
+    Operation as _, Params, Problem, RawRequest, RawResponse, Request, Route,
     delivery::{Lease, Release, Settle},
     fields::parse_json,
     parse_response,
@@ -214,14 +214,6 @@ impl Forwarding<'_> {
                 link::receive_response(incoming, permit).await?
             }
         };
-        // A group that runs an earlier release responds with an empty 404 to a route that it lacks.
-        if response.status() == StatusCode::NOT_FOUND
-            && response.body().is_empty()
-            && self.raw.method != Method::HEAD
-        {
-            let detail = format!("shard {group} runs an older version without this endpoint");
-            return Ok((Problem::new(Code::RouteNotFound, detail).into(), version));
-        }
         Ok((response, version))
     }
 
@@ -294,8 +286,7 @@ impl Forwarding<'_> {
             }
             Err(overload) => overload,
         };
-        // An earlier release does not list the leases in the response head, so they cannot be
-        // released.
+        // Only the leases that the response head lists can be released.
         let leases = incoming.head().leases.clone();
         let leases = leases
             .ok_or_else(|| command_problem(SubmitError::OutcomeUnknown))?

@@ -1,7 +1,6 @@
 //! Routes requests for schedules. A schedule is stored in the group that owns its queue, so its
 //! name alone does not identify the group, and the groups have to be searched.
 
-use http::StatusCode;
 use serde::Deserialize;
 use tokio::time::timeout;
 use trellis_api::{
@@ -50,11 +49,6 @@ async fn search(call: &AuthorizedRequest<'_>, groups: &[GroupId]) -> RawResponse
         let (response, _) = call.at_group(*group).await;
         match link::error_code(&response) {
             Some(Code::ScheduleNotFound) => missing = Some(response),
-            // Earlier releases send no body in response to HEAD, so only the status is available.
-            None if response.status() == StatusCode::NOT_FOUND => missing = Some(response),
-            None if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
-                unavailable = Some(response)
-            }
             // This takes precedence over the errors below, which would tell the client that nothing
             // changed.
             Some(Code::OutcomeUnknown) => unavailable = Some(response),

@@ -143,7 +143,6 @@ pub(crate) async fn put(
 }
 
 /// Keeps the stored body if a client has sent back the altered form of it that a response showed.
-/// `trellis apply` of 0.7.0 does that when its file has no body.
 fn keep_exact_body(new: &mut MessageTemplate, previous: &MessageTemplate) {
     let stored = previous.body();
     let shown = render::shown_body(&stored);
@@ -316,7 +315,7 @@ pub(crate) async fn run(
         path: ScheduleName(name),
         ..
     } = request;
-    let id = lenient_request_id(cx, "run", &name).await?;
+    let id = lenient_request_id(cx, "run", &name);
     let mut attempts = 1;
     let sent = loop {
         let (mut schedule, mut version) = find(cx.local, &name).await?;

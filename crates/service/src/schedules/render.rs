@@ -3,12 +3,9 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::value::to_raw_value;
 use trellis_api::embedding::{Embedded, embed};
-use trellis_api::{
-    Problem,
-    schedules::{LastStatus, Missed, Schedule, schedule_queue_name},
-};
+use trellis_api::schedules::{LastStatus, Missed, Schedule, schedule_queue_name};
 use trellis_push::{Annotations, LastRun, Schedule as StoredSchedule, Timing};
-use trellis_queue::{Feature, managed::Message};
+use trellis_queue::managed::Message;
 use trellis_types::{Priority, TubeName};
 
 use crate::{calendar::format_seconds, local::LocalQueues, queues::status::receiver_error};
@@ -33,11 +30,9 @@ pub(super) fn schedule(
     };
     let last = schedule.last.as_ref();
     let failure = diagnose(local, name, schedule, now);
-    // The status `Failed` is reported only from feature level 3, because older nodes cannot parse a
-    // list that contains it.
     let failed = failure
         .as_ref()
-        .filter(|diagnosis| diagnosis.has_failed && local.has(Feature::FailedScheduleStatus))
+        .filter(|diagnosis| diagnosis.has_failed)
         .map(|_| LastStatus::Failed);
     let body = schedule.message.body();
     let shown = shown_body(&body);
@@ -119,7 +114,7 @@ fn diagnose(
         return Some(Failure {
             error: format!(
                 "cannot send to the queue {queue}: {}",
-                Problem::from(refusal).detail()
+                local.send_problem(&queue, &message, refusal).detail()
             ),
             has_failed: next <= now && !schedule.paused,
         });

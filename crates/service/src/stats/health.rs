@@ -52,7 +52,7 @@ impl QueueHealth {
         });
         let named = RefCell::new(BTreeMap::<QueueCondition, usize>::new());
         let consume = |queues: &mut Vec<QueueSummary>| {
-            add_statuses(node, Some(push), census, &Caller::node(), queues);
+            add_statuses(node, census, &Caller::node(), queues);
             let (mut health, mut named) = (health.borrow_mut(), named.borrow_mut());
             for queue in queues.drain(..) {
                 health.add(&queue);

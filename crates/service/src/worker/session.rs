@@ -15,7 +15,7 @@ use trellis_api::{
 };
 use trellis_node::{DeliveredMessage, Worker};
 use trellis_push::DeliveryKind;
-use trellis_queue::managed::{Disposition, Phase};
+use trellis_queue::managed::Disposition;
 use trellis_types::{GroupId, TubeName, limits};
 
 use super::{
@@ -282,10 +282,7 @@ impl WorkerSession {
             identity: caller.as_worker(trellis_queue::Protocol::WebSocket),
             _wait_permit: Arc::new(self.local.reserve_wait(&caller)?),
         };
-        let worker = self
-            .local
-            .open_worker(&subscription.pull_command(size, None))
-            .await?;
+        let worker = self.local.open_worker()?;
         self.collect(subscription, worker);
         Ok(())
     }
@@ -361,32 +358,35 @@ impl WorkerSession {
             self.collect(subscription, worker);
             return true;
         };
-        let mut rendered = Vec::with_capacity(messages.len());
-        let mut leases = Vec::with_capacity(messages.len());
+        let mut loaded = Vec::with_capacity(messages.len());
         for DeliveredMessage { message, body, .. } in messages {
-            let read = |replica: &StateView<'_>| {
-                let view = replica.machine.message(message.job)?;
-                // The delivery may have timed out already.
-                let is_in_flight = view.phase == Phase::InFlight && view.attempt == message.attempt;
-                let queue = replica
-                    .machine
-                    .queue(&subscription.queue, replica.now)?
-                    .managed;
-                let max_retries = queue.and_then(|managed| managed.policy.max_retries);
-                is_in_flight.then(|| render::delivery(&view, max_retries, replica.calendar()))
-            };
-            let Ok(Some(mut delivery)) = self.local.read_local(read) else {
-                continue;
-            };
             match read_content(body).await {
-                Ok((body, trailer)) => {
-                    delivery.set_content(&body, &trailer, subscription.encoding);
-                    rendered.push(delivery);
-                    leases.push(render::lease_id(&message));
-                }
+                Ok(content) => loaded.push((message, content)),
                 // The body cannot be read. The message is left out, and returns to its queue when
                 // its delivery times out.
                 Err(_) => self.local.report_incident(&queue),
+            }
+        }
+        // A delivery may have ended while the batch filled, or waited for memory or the disk.
+        let node = self.local.node();
+        loaded.retain(|(message, _)| {
+            node.as_ref()
+                .is_ok_and(|node| node.data_plane().is_in_flight(message))
+        });
+        let mut rendered = Vec::with_capacity(loaded.len());
+        let mut leases = Vec::with_capacity(loaded.len());
+        for (message, (body, trailer)) in loaded {
+            let read = |replica: &StateView<'_>| {
+                let view = replica.machine.message(message.job)?;
+                let managed = replica.machine.queue(&queue, replica.now)?.managed;
+                let max_retries = managed.and_then(|managed| managed.policy.max_retries);
+                let is_current = view.attempt == message.attempt;
+                is_current.then(|| render::delivery(&view, max_retries, replica.calendar()))
+            };
+            if let Ok(Some(mut delivery)) = self.local.read_local(read) {
+                delivery.set_content(&body, &trailer, subscription.encoding);
+                rendered.push(delivery);
+                leases.push(render::lease_id(&message));
             }
         }
         if rendered.is_empty() {

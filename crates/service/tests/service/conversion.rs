@@ -76,8 +76,8 @@ fn a_conversion_objects_to_a_queue_that_drops_jobs_or_keeps_no_failures() {
     }
     // The settings, whether they drop jobs, and whether they lack history.
     let cases = [
-        (json!({}), true, true),
-        (json!({"history_s": 60}), true, false),
+        (json!({"exhausted": "drop"}), true, true),
+        (json!({"history_s": 60, "exhausted": "drop"}), true, false),
         (json!({"max_retries": null}), false, true),
         (json!({"history_s": 60, "exhausted": "bury"}), false, false),
         (

@@ -15,6 +15,7 @@ mod overload;
 mod pipeline;
 mod privacy;
 mod provisional;
+mod reports;
 mod settings;
 mod shares;
 mod sqs_settings;

@@ -59,7 +59,7 @@ fn jobs_of_a_plain_tube_are_listed_counted_and_moved_by_name() {
     assert_eq!(selected.count, 3);
     assert!(
         selected.selection.starts_with("5."),
-        "earlier releases must refuse it"
+        "release 0.8.0 expects the prefix"
     );
     put(&group, "rare", "Rare", 0);
     let action = json!({"action": "move", "to": "rare", "selection": selected.selection});

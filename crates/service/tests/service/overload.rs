@@ -2,7 +2,10 @@
 
 use futures::FutureExt as _;
 use serde_json::{Value, json};
-use trellis_api::{Code, Operation as _, RawRequest, routes::SendMessages};
+use trellis_api::{
+    Code, Operation as _, RawRequest,
+    routes::{PullMessages, SendMessages},
+};
 use trellis_node::MemoryProbe;
 use trellis_service::Caller;
 
@@ -78,4 +81,42 @@ fn a_shard_without_memory_is_not_reported_as_unreachable() {
         .expect_err("a refusal");
     assert_eq!(problem.code(), Code::NotServing);
     assert!(problem.detail().contains("short of memory"));
+}
+
+#[test]
+fn a_pull_that_waits_for_memory_omits_a_message_whose_lease_has_ended() {
+    let group = Group::start();
+    let queue = group.create_queue("q");
+    call(
+        &group,
+        "POST queues/q/messages",
+        &json!({"body": "x".repeat(100_000)}),
+    );
+    let local = group.service.local();
+    let whole_share = local
+        .reserve_memory("q", usize::MAX)
+        .now_or_never()
+        .expect("the share is unused");
+    // The lease is too short to need a confirmation.
+    let request = PullMessages::request(queue.clone(), body(json!({"timeout_s": 1})));
+    let caller = Caller::node();
+    let mut pull = Box::pin(group.service.call(&caller, request));
+    let in_flight = || {
+        let view = local.read_local(|replica| replica.machine.tube(&queue, replica.now));
+        view.expect("a read").expect("the queue").reserved
+    };
+    let timeouts = || {
+        local
+            .read_local(|replica| replica.machine.server().job_timeouts)
+            .expect("a read")
+    };
+    group.run(async {
+        while in_flight() == 0 && timeouts() == 0 {
+            assert!(futures::poll!(&mut pull).is_pending());
+            tokio::task::yield_now().await;
+        }
+    });
+    group.wait("the end of the lease", || in_flight() == 0);
+    drop(whole_share);
+    assert!(group.run(pull).expect("a pull").messages.is_empty());
 }

@@ -137,14 +137,17 @@ async fn send_all(
         idempotency_key: None,
         messages,
     };
-    let mut outcomes = cx.local.execute(send).await?.into_iter();
-    let mut complete = |result: SentMessage| match outcomes.next().map(SendOutcome::job) {
-        Some(Ok(job)) => Ok(SentMessage {
+    let outcomes = cx.local.execute(send.clone()).await?.into_iter();
+    let mut outcomes = outcomes.map(SendOutcome::job).zip(&send.messages);
+    let mut complete = |result: SentMessage| match outcomes.next() {
+        Some((Ok(job), _)) => Ok(SentMessage {
             message_id: ids.message_id(job),
             sequence_number: queue.is_fifo().then(|| sequence_number(job)),
             ..result
         }),
-        Some(Err(refusal)) => Err(Problem::from(refusal).into()),
+        Some((Err(refusal), message)) => {
+            Err(cx.local.send_problem(&queue.name, message, refusal).into())
+        }
         None => Err(Problem::unexpected().into()),
     };
     Ok(prepared

@@ -175,8 +175,6 @@ fn settlement_result(
     match (disposition, outcome) {
         // As on AWS, a delete succeeds even if it has no effect.
         (Disposition::Ack, _) | (_, SettleOutcome::Applied | SettleOutcome::Late) => Ok(Empty {}),
-        // Only below feature level 4 is a visibility change stale.
-        (Disposition::Fail { .. }, _) if has_expired => Ok(Empty {}),
         _ if has_expired => Err(Kind::MessageNotInflight
             .error("the visibility timeout of the message has already expired")),
         _ => Err(invalid(

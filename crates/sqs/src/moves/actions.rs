@@ -109,12 +109,18 @@ pub(crate) async fn start(cx: &Context<'_>, request: StartTask) -> Result<TaskHa
         "{source} to {}",
         destination.as_ref().map_or("its sources", TubeName::as_str)
     );
+    // A move would make buried messages run, so only a return to the sources includes them.
+    let buried = if destination.is_some() {
+        0
+    } else {
+        view.buried
+    };
     let task = Task {
         id: rand::random(),
         started: lookup::wall_ms(cx.local)?,
         destination,
         rate,
-        to_move: view.ready + view.delayed + view.buried,
+        to_move: view.ready + view.delayed + buried,
         moved: 0,
         moved_before_pass: None,
         status: Status::Running(Box::new(Selection::of_all(cx.local, &source).await?)),
@@ -152,7 +158,6 @@ pub(crate) async fn list(cx: &Context<'_>, request: ListTasks) -> Result<TaskLis
     let source = parse_arn(cx, &request.source_arn)?;
     cx.check_visible(&source)?;
     let max = within("MaxResults", request.max_results, 1..=10)?.unwrap_or(1);
-    lookup::check_level(cx.local).await?;
     let (document, _) = Tasks::current(cx.local, &source).await?;
     let results = document.tasks.into_iter().take(max as usize).map(|task| {
         let task_handle = task.is_running().then(|| handle(&source, task.id));
@@ -183,7 +188,6 @@ pub(crate) async fn cancel(cx: &Context<'_>, request: TaskHandle) -> Result<Canc
     let (source, id) =
         parse_handle(&request.task_handle).ok_or_else(|| invalid("invalid TaskHandle"))?;
     cx.check(Access::Admin, &source)?;
-    lookup::check_level(cx.local).await?;
     let mut moved = 0;
     let cancelling = async {
         moved = Tasks::update(cx.local, &source, |tasks| {

@@ -178,7 +178,7 @@ async fn step(
         ));
     }
     match act_on_selection(local, &mut selection, action, limit).await {
-        Ok(moved) => Ok((moved, Status::Running(selection))),
+        Ok(outcome) => Ok((outcome.done, Status::Running(selection))),
         Err(problem)
             if matches!(
                 problem.code(),

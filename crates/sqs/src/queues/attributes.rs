@@ -7,11 +7,10 @@ use trellis_api::sqs::{
     RETENTION_SECONDS_MIN, THROUGHPUT_LIMITS, VISIBILITY_SECONDS_MAX, WAIT_SECONDS_MAX,
 };
 use trellis_push::SqsEncryption;
-use trellis_queue::Feature;
 use trellis_types::Seconds;
 
 use super::{
-    lookup, redrive,
+    redrive,
     settings::{Settings, SettingsDraft},
 };
 use crate::{
@@ -86,27 +85,6 @@ pub(super) fn render(cx: &Context<'_>, settings: &Settings) -> BTreeMap<&'static
         ]);
     }
     all
-}
-
-/// Checks the feature level that these attributes need.
-pub(super) async fn check_level(
-    cx: &Context<'_>,
-    attributes: &BTreeMap<String, String>,
-) -> Result<()> {
-    lookup::check_level(cx.local).await?;
-    let mut encryption = SqsEncryption::default();
-    for (name, value) in attributes {
-        // `apply` reports invalid values.
-        let _ = set_encryption(&mut encryption, Attribute { name, value });
-    }
-    // A node of an earlier release would neither report the attributes nor keep them when it
-    // changes the queue.
-    if cx.encrypted_volumes && encryption != SqsEncryption::default() {
-        cx.local
-            .require(Feature::SqsEncryption, "an encryption attribute")
-            .await?;
-    }
-    Ok(())
 }
 
 pub(super) fn apply(

@@ -38,7 +38,6 @@ pub(crate) struct UntagQueue {
 
 pub(crate) async fn set_attributes(cx: &Context<'_>, request: SetQueueAttributes) -> Result<Empty> {
     let name = cx.queue_name(&request.queue_url, Access::Admin)?;
-    attributes::check_level(cx, &request.attributes).await?;
     let change = update(cx, &name, |draft| {
         draft.settings.sqs.modified = lookup::wall_ms(cx.local)? / 1_000;
         attributes::apply(cx, draft, &request.attributes)
@@ -77,7 +76,6 @@ pub(super) async fn update(
     name: &TubeName,
     modify: impl Fn(&mut SettingsDraft) -> Result<()>,
 ) -> Result<Option<u64>> {
-    lookup::check_level(cx.local).await?;
     let change = |before: Option<&ManagedView>| -> Result<_> {
         let before = before
             .filter(|queue| !queue.deleting)

@@ -39,7 +39,6 @@ pub(crate) struct CreateQueue {
 pub(crate) async fn create(cx: &Context<'_>, request: CreateQueue) -> Result<QueueUrl> {
     let name = parse_name(&request.queue_name)?;
     cx.check_visible(&name)?;
-    attributes::check_level(cx, &request.attributes).await?;
     // Workers that start together all create their queue. After a conflict, the second iteration
     // compares the request with the queue that now exists.
     for _ in 0..2 {

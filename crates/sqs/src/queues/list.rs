@@ -63,17 +63,13 @@ pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List
     if cx.caller.is_forwarded() {
         return Ok(List::Names(names));
     }
-    lookup::check_level(cx.local).await?;
     let raw = cx.to_forwarded();
     let (lists, _permit) = query_other_lists::<Vec<String>>(cx.local, cx.caller, &raw).await?;
     for (group, found) in lists {
         // Fail if a group is missing, because a partial list would make tools believe that queues
         // were deleted.
-        let unavailable = || {
-            Kind::ServiceUnavailable.error(format!(
-                "shard {group} did not respond, or runs an earlier release"
-            ))
-        };
+        let unavailable =
+            || Kind::ServiceUnavailable.error(format!("shard {group} did not respond"));
         names.extend(found.ok_or_else(unavailable)?);
     }
     let prefix = request.queue_name_prefix.unwrap_or_default();

@@ -1,19 +1,12 @@
 //! Finds queues. SQS sees neither plain tubes nor queues that are being deleted.
 
 use trellis_api::Problem;
-use trellis_queue::{
-    Feature,
-    managed::{ManagedView, QueueView},
-};
+use trellis_queue::managed::{ManagedView, QueueView};
 use trellis_service::LocalQueues;
 use trellis_types::TubeName;
 
 use super::settings::Settings;
 use crate::error::Result;
-
-pub(crate) async fn check_level(local: &LocalQueues) -> Result<()> {
-    Ok(local.require(Feature::Sqs, "the SQS protocol").await?)
-}
 
 /// Returns a queue's settings as this node has applied them.
 pub(crate) fn applied_settings(local: &LocalQueues, name: &TubeName) -> Result<Option<Settings>> {
@@ -27,7 +20,6 @@ pub(crate) fn applied_settings(local: &LocalQueues, name: &TubeName) -> Result<O
 /// Returns a queue's settings. It needs no round trip to the leader unless the queue seems to be
 /// missing.
 pub(crate) async fn settings(local: &LocalQueues, name: &TubeName) -> Result<Settings> {
-    check_level(local).await?;
     if let Some(settings) = applied_settings(local, name)? {
         return Ok(settings);
     }
@@ -40,7 +32,6 @@ pub(crate) async fn current_queue(
     local: &LocalQueues,
     name: &TubeName,
 ) -> Result<(QueueView, ManagedView)> {
-    check_level(local).await?;
     let found = local.queue(name).await?.0.and_then(|mut view| {
         let managed = view.managed.take().filter(|managed| !managed.deleting)?;
         Some((view, managed))

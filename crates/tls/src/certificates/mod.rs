@@ -3,7 +3,6 @@
 
 pub(crate) mod describe;
 pub(crate) mod lifetime;
-pub(crate) mod pem;
 
 use std::{path::Path, sync::Arc};
 
@@ -20,7 +19,6 @@ use rustls::{
 };
 
 use self::lifetime::Lifetime;
-use crate::normalize_pem;
 
 /// The file with the certificate and any intermediate certificates.
 pub(crate) const CERTIFICATE_FILE: &str = "tls.crt";
@@ -66,13 +64,12 @@ pub(crate) fn parse_pair(
 ) -> Result<CertifiedPair, String> {
     let key_path = dir.join(KEY_FILE);
     let key_path = key_path.display();
-    let key = normalize_pem(key);
     if key.windows(9).any(|part| part == b"ENCRYPTED") {
         return Err(format!(
             "{key_path} is encrypted; the key must not have a passphrase"
         ));
     }
-    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| match error {
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| match error {
         PemError::NoItemsFound => format!("{key_path} contains no private key (PEM)"),
         other => format!("{key_path} contains no readable private key: {other}"),
     })?;
@@ -146,12 +143,30 @@ pub(crate) fn parse_cas(dir: &Path, file: &[u8]) -> Result<TrustedCas, String> {
     })
 }
 
+/// Reads the certificates of a PEM file. An error names the file.
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    parse_certificates(path, &crate::reload::read_file(path)?)
+}
+
 pub(crate) fn parse_certificates(
     path: &Path,
     file: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, String> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&normalize_pem(file)).collect();
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(file).collect();
     let parsed = parsed.map_err(|error| format!("{} is not valid PEM: {error}", path.display()))?;
+    // The parser ignores a marker that is not at the start of a line, and with it a certificate.
+    const MARKER: &[u8] = b"-----BEGIN CERTIFICATE-----";
+    if file
+        .windows(MARKER.len())
+        .filter(|part| *part == MARKER)
+        .count()
+        > parsed.len()
+    {
+        return Err(format!(
+            "{} is not valid PEM: each BEGIN and END marker must be on a line of its own, without indentation",
+            path.display()
+        ));
+    }
     if parsed.is_empty() {
         return Err(format!("{} contains no certificate (PEM)", path.display()));
     }

@@ -317,6 +317,20 @@ fn untidy_pem_is_accepted_and_invalid_files_are_explained() {
     fs::write(path("tls.crt"), untidy).expect("a file");
     open(dir.path(), &[])
         .expect("extra text, a byte order mark, CRLF and a leading CA are accepted");
+    let utf16 = format!("\u{feff}{certificate}");
+    let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(path("tls.crt"), utf16).expect("a file");
+    open(dir.path(), &[]).expect("UTF-16 is accepted");
+    for damaged in [
+        format!("{}{}", certificate.trim_end(), ours.pem()),
+        format!("{certificate}  {}", ours.pem()),
+        certificate.replace('\n', "\\n"),
+    ] {
+        fs::write(path("tls.crt"), &damaged).expect("a file");
+        let reason = open(dir.path(), &[]).expect_err("a refusal");
+        assert!(reason.contains("tls.crt is not valid PEM"), "{reason}");
+    }
+    fs::write(path("tls.crt"), &certificate).expect("a file");
 
     let other = ours
         .issue(&["localhost"], CertificateKind::Server)

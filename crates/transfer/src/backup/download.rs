@@ -26,7 +26,7 @@ pub(super) fn receive(
     let stream = admin.stream(&format!("/v1/backup?{query}"))?;
     let mut reader = BackupReader::open(stream).map_err(to_failure)?;
     copy_blocks(&mut reader, target, is_quiet, to_failure)?;
-    // An older node ignores the requested `group`, and sends a backup of its own shard.
+    // The wrong shard's backup would otherwise be noticed only when it is needed.
     if group.is_some() && group != reader.lineage().map(|lineage| lineage.group) {
         let reason =
             "the node sent another shard's backup; upgrade it, or back up each shard separately";
@@ -35,8 +35,8 @@ pub(super) fn receive(
     Ok(reader)
 }
 
-/// Writes a current copy of the tubes of `pattern` in `group` to `path`, which it replaces. An
-/// older node sends the whole shard. Neither counts as the shard's latest backup in the metrics.
+/// Writes a current copy of the tubes of `pattern` in `group` to `path`, which it replaces. It does
+/// not count as the shard's latest backup in the metrics.
 pub(crate) fn save_tubes(
     admin: &Client,
     group: GroupId,

@@ -39,9 +39,9 @@ pub(super) fn find_risks(source: &mut Source, target: &Target, to: &str) -> Vec<
         ));
     }
     if source.client.stat("trellis-members").is_ok() {
-        let loss = "the settings of queues, and the keys, labels and errors of their messages are lost, \
-                    because the beanstalkd protocol cannot carry them. An import from a backup keeps them";
-        risks.push(loss.to_owned());
+        let omission =
+            "the import does not copy the settings of queues; an import from a backup does";
+        risks.push(omission.to_owned());
     }
     risks
 }

@@ -1,6 +1,6 @@
 //! Estimates for how long a move refuses the tenant's producers.
 
-use trellis_api::{cluster::Group, queues::Queue};
+use trellis_api::queues::Queue;
 use trellis_cli::queues::backlog;
 
 // These rates are below those of an optimized build on two cores, so that the estimate errs on the
@@ -14,11 +14,10 @@ const BYTES_PER_SECOND: f64 = 32.0 * 1024.0 * 1024.0;
 /// The node skips the rows of the other tenants' jobs.
 const OTHER_JOBS_PER_SECOND: f64 = 500_000.0;
 
-/// Returns the plan's sentences about the stop. `other_jobs` are those that stay in `sources`.
+/// Returns the plan's sentences about the stop. `other_jobs` are those that stay in the old shards.
 pub(super) fn describe_stop<'a>(
     queues: impl Iterator<Item = &'a Queue>,
     other_jobs: u64,
-    sources: &[&Group],
 ) -> String {
     let seconds_of = |queue: &Queue| {
         1.0 / QUEUES_PER_SECOND
@@ -28,22 +27,6 @@ pub(super) fn describe_stop<'a>(
     let seconds = FIXED_SECONDS
         + queues.map(seconds_of).sum::<f64>()
         + other_jobs as f64 / OTHER_JOBS_PER_SECOND;
-    let mut text = format!("Producers are refused for about {:.0} s", seconds.ceil());
-    // An older node that relays the request drops its pattern too, but the plan cannot know which
-    // node that is.
-    for group in sources.iter().filter(|group| sends_whole_shard(group)) {
-        text += &format!(
-            ", and {:.0} s more per GiB of jobs in shard {}, whose version can only copy the whole shard",
-            1024.0 * 1024.0 * 1024.0 / BYTES_PER_SECOND,
-            group.group
-        );
-    }
+    let text = format!("Producers are refused for about {:.0} s", seconds.ceil());
     text + ".\nFirst stop the producers that do not retry, including jobs of other queues that dispatch to these.\n"
-}
-
-fn sends_whole_shard(group: &Group) -> bool {
-    // Earlier releases cannot take part in a move.
-    let is_old = |version: &str| version.starts_with("0.6.") || version.starts_with("0.7.");
-    let mut members = group.members.iter();
-    members.any(|member| member.version.as_deref().is_some_and(is_old))
 }

@@ -105,8 +105,7 @@ fn start(
         .map_err(|failure| failure.context("nothing was changed"))?;
     let Some(plan) = plan else {
         print(&format!(
-            "{reassignment} is already in effect, and no move is marked as unfinished. Version 0.7.0 leaves no \
-             mark: if its move was interrupted, repeat the command with that --dir\n"
+            "{reassignment} is already in effect, and no move is marked as unfinished\n"
         ));
         return Ok(None);
     };
@@ -164,18 +163,7 @@ fn add_mark(remote: &Remote, directory: &mut Directory) -> Result<(), Failure> {
     let recorded = &mut directory.state.mark;
     let mark = recorded.get_or_insert_with(|| Mark::new(&pattern)).clone();
     directory.save()?;
-    let overview = match mark.add(remote, &groups) {
-        // Release 0.7.0 has deleted jobs without a mark. They must not wait for an unrelated shard.
-        Err(failure) if !directory.state.is_abortable() => {
-            remote.check_interrupted()?;
-            notice(&format!(
-                "warning: the move is not marked: {}",
-                failure.message
-            ));
-            return Ok(());
-        }
-        added => added?,
-    };
+    let overview = mark.add(remote, &groups)?;
     if !directory.state.is_marked {
         mark::check_no_other(&overview, &pattern, Some(&mark))?;
         directory.state.is_marked = true;

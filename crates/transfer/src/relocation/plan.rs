@@ -17,7 +17,7 @@ use trellis_cli::{
     output::align_columns,
     queues::backlog,
 };
-use trellis_queue::Feature;
+use trellis_queue::SERVING_LEVEL;
 use trellis_types::{GroupId, SCHEDULE_QUEUE_PREFIX, TubeName, limits, manual_link};
 
 use super::{
@@ -79,13 +79,10 @@ impl Plan {
         let is_neighbor =
             |name| owners.route(name).is_none() && sources.contains(&owners.after(name));
         let neighbors = tubes.iter().filter(|(name, _)| is_neighbor(name));
-        let mut source_groups: Vec<_> = cluster.groups.iter().collect();
-        source_groups.retain(|group| sources.contains(&group.group));
         let plan = Self {
             stop: describe_stop(
                 queues.values().map(|(_, queue)| queue),
                 neighbors.map(|(_, tube)| job_total(tube)).sum(),
-                &source_groups,
             ),
             clusters: check_shards(&overview, |group| {
                 sources.contains(&group) || reassignment.groups.contains(&group)
@@ -331,19 +328,16 @@ fn check_shards(
         .filter(|listed| takes_part(listed.group))
     {
         let group = listed.group;
-        match listed.feature_level {
-            Some(level) if Feature::RetainedFailedJobs.is_enabled_at(level) => {}
-            Some(level) => {
-                return Err(refusal(format!(
-                    "shard {group} is at feature level {level}: first finish its upgrade (`trellis upgrade finish`)"
-                )));
-            }
-            None => {
-                let reason = format!(
-                    "the feature level of shard {group} is unknown: it is unreachable, or needs an upgrade"
-                );
-                return Err(Failure::new(Exit::Temporary, reason));
-            }
+        // A shard reports its level only while it serves clients.
+        let Some(level) = listed.feature_level else {
+            let reason = format!("shard {group} is unreachable, or serves no clients");
+            return Err(Failure::new(Exit::Temporary, reason));
+        };
+        // A shard that runs the previous release may not have reached it.
+        if level < SERVING_LEVEL {
+            return Err(refusal(format!(
+                "shard {group} is at feature level {level}: first finish its upgrade (`trellis upgrade finish`)"
+            )));
         }
         clusters.insert(group, listed.cluster.clone());
     }

@@ -98,18 +98,12 @@ impl Need {
             own.min(beside_others.unwrap_or(own))
         };
         let free_memory = group.memory.map(|memory| room(memory.allowed, memory.used));
-        let disks = group
-            .members
-            .iter()
-            .filter_map(|member| member.disk.as_ref());
-        // Release 0.6.0 reports only its disks.
-        let free_disk = group.job_bytes_free.or(disks.map(|disk| disk.free).min());
         for (unit, needed, available) in [
             ("bytes of memory", self.memory, free_memory),
             (
                 "bytes of jobs",
                 self.bodies,
-                free_disk.map(|free| room(free, 0)),
+                group.job_bytes_free.map(|free| room(free, 0)),
             ),
         ] {
             if let Some(available) = available.filter(|available| *available < needed) {

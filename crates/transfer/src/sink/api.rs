@@ -92,7 +92,7 @@ fn probe_default_api(to: &str) -> Option<String> {
     let is_api = match Client::anonymous(&address, PROBE_TIMEOUT).queue("default") {
         Ok(_) => true,
         // Any HTTP server may respond with an empty 404, so only a Trellis error code counts.
-        Err(error) => error.code().is_some_and(|code| code != Code::RouteNotFound),
+        Err(error) => error.code().is_some(),
     };
     is_api.then_some(address)
 }

@@ -14,17 +14,17 @@ use trellis_api::{
     import::{IMPORTED_MESSAGE_BYTES_MAX, ImportedMessages},
     queues::{Pause, ProposedChange, Queue},
     routes::{ImportMessages, PatchQueue, PauseQueue, PutConsumer, PutQueue},
-    settings::{ChangedSettings, Settings, setting_names, settings_json},
+    settings::{ChangedSettings, Exhausted, Settings, setting_names, settings_json},
 };
 use trellis_cli::{
     client::{Client, ClientError},
     exit::{Exit, Failure},
     output::{message_count, setting_text},
-    preflight::{dead_letter_order, parse_change, preview, supports_failed_history},
+    preflight::{dead_letter_order, parse_change, preview},
     queues::backlog,
 };
 use trellis_push::{Annotations as QueueAnnotations, Consumer, DeliveryKind};
-use trellis_queue::managed::QueueConfig;
+use trellis_queue::managed::{Policy, QueueConfig};
 use trellis_types::{JobId, TubeName};
 use trellis_wire::binlog::LoggedJob;
 
@@ -44,8 +44,10 @@ pub(crate) struct RestorePlan {
     oversized: BTreeSet<JobId>,
     /// The queues to create. Each comes after its dead-letter queue.
     new_queues: Vec<NewQueue>,
-    /// How the result will differ from the backup.
-    pub(crate) warnings: Vec<String>,
+    /// What the import loses, or exposes to a loss.
+    pub(crate) losses: Vec<String>,
+    /// The other ways in which the result will differ from the backup.
+    pub(crate) differences: Vec<String>,
 }
 
 struct NewQueue {
@@ -81,7 +83,8 @@ impl RestorePlan {
             queues: BTreeSet::new(),
             oversized: BTreeSet::new(),
             new_queues: Vec::new(),
-            warnings: Vec::new(),
+            losses: Vec::new(),
+            differences: Vec::new(),
         };
         let managed = &store.managed;
         let mut loads: BTreeMap<_, _> = managed
@@ -129,19 +132,13 @@ impl RestorePlan {
         managed: &ManagedMetadata,
         progress_file: &ProgressFile,
     ) -> Result<(), Failure> {
-        // Send an empty import request to test whether the route is supported. This is done per
-        // queue, because each Raft group has its own feature level.
+        // Send an empty import request to test whether the caller may use the route for this queue.
         let probe = ImportMessages::request(name.clone(), ImportedMessages::default());
         let unsupported = match self.api.call(&probe) {
             Ok(_) => None,
             Err(error) => match error.code() {
                 Some(Code::QueueNotFound) => None,
-                Some(Code::RouteNotFound) => Some(
-                    "the target runs an older release, which imports plain jobs only".to_owned(),
-                ),
-                Some(Code::UpgradeUnfinished | Code::NotAllowed | Code::NoToken) => {
-                    Some(error.failure.message)
-                }
+                Some(Code::NotAllowed | Code::NoToken) => Some(error.failure.message),
                 _ => return Err(error.failure),
             },
         };
@@ -149,8 +146,8 @@ impl RestorePlan {
             if progress_file.is_unfinished(name) {
                 return Err(Failure::new(Exit::Failed, reason));
             }
-            if !self.warnings.contains(&reason) {
-                self.warnings.push(reason);
+            if !self.losses.contains(&reason) {
+                self.losses.push(reason);
             }
             return Ok(());
         }
@@ -188,7 +185,7 @@ impl RestorePlan {
                 && !is_converted_during_move
             {
                 if current == name {
-                    self.check_existing(name, &existing, settings, &saved, load)?;
+                    self.check_existing(name, &existing, settings, policy, load)?;
                 }
                 break;
             }
@@ -197,20 +194,14 @@ impl RestorePlan {
                 // The queue is in use, so the import must not stop its producers or workers.
                 change.settings.closed = Some(false);
                 pause = None;
-                self.warnings.push(format!(
+                self.differences.push(format!(
                     "{current} exists with the default settings of a conversion, and gets the backup's settings"
                 ));
             }
-            if policy.failed_history.is_some()
-                && !supports_failed_history(&self.api, current.as_str())?
-            {
-                change.settings.failed_history_s = None;
-                self.warnings.push(format!("{current}: failed_history_s is lost, because the target's feature level is too low"));
-            }
             let effect = preview(&self.api, current.as_str(), &change, false)?;
-            self.warnings.extend(effect.warnings(current.as_str()));
+            self.losses.extend(effect.warnings(current.as_str()));
             if QueueAnnotations::read(annotations).sqs.is_some() {
-                self.warnings.push(format!(
+                self.losses.push(format!(
                     "{current}: its tags and SQS-only attributes, such as DelaySeconds and ContentBasedDeduplication, are lost; set them again"
                 ));
             }
@@ -231,7 +222,7 @@ impl RestorePlan {
 
     fn check_messages(&mut self, name: &TubeName, load: &QueueLoad<'_>) -> Result<(), Failure> {
         if load.oversized > 0 {
-            self.warnings.push(format!("{name}: {} of more than {IMPORTED_MESSAGE_BYTES_MAX} bytes will be imported without history", message_count(load.oversized)));
+            self.losses.push(format!("{name}: {} of more than {IMPORTED_MESSAGE_BYTES_MAX} bytes will be imported without history", message_count(load.oversized)));
         }
         for source in &load.dead_letter_sources {
             // Check that dead letters can be moved back to `source`, by previewing it as this
@@ -240,7 +231,7 @@ impl RestorePlan {
             link.settings.dead_letter_queue = Some(Some(source.to_string()));
             match preview(&self.api, name.as_str(), &link, false) {
                 Ok(_) => {}
-                Err(error) if error.has_code(Code::Contradiction) => self.warnings.push(format!(
+                Err(error) if error.has_code(Code::Contradiction) => self.losses.push(format!(
                     "{name}: dead letters cannot be redriven to {source}, which is in another shard"
                 )),
                 Err(error) => return Err(error.failure),
@@ -256,14 +247,22 @@ impl RestorePlan {
         name: &TubeName,
         existing: &Queue,
         settings: &Settings,
-        saved: &Map<String, Value>,
+        policy: &Policy,
         load: &QueueLoad<'_>,
     ) -> Result<(), Failure> {
         let current = json!(settings);
+        let backed_up = Settings::from(policy);
+        let saved = settings_json(policy);
         // Some settings, such as `history_s`, are omitted unless they are set.
         let saved = setting_names().map(|key| (key, saved.get(key).unwrap_or(&Value::Null)));
         for (setting, saved) in saved.filter(|(key, saved)| current[*key] != **saved) {
-            self.warnings.push(format!(
+            let findings = if load.messages > 0 && endangers_messages(setting, settings, &backed_up)
+            {
+                &mut self.losses
+            } else {
+                &mut self.differences
+            };
+            findings.push(format!(
                 "{name} exists and keeps {setting} {}; the backup has {}",
                 setting_text(setting, &current[setting]),
                 setting_text(setting, saved)
@@ -317,7 +316,7 @@ impl RestorePlan {
             Ok(consumer) => Ok(consumer),
             Err(error) if error.is_transient() => Err(error.failure),
             Err(error) => {
-                self.warnings.push(format!(
+                self.losses.push(format!(
                     "{name}: its consumer is lost: {}",
                     error.failure.message
                 ));
@@ -392,12 +391,32 @@ pub(crate) fn saved_consumer(saved: Consumer) -> Result<NewConsumer, ClientError
         url: Some(saved.url),
         secret: saved.secrets.first().map(|secret| secret.text().to_owned()),
         outage_grace_s: saved.outage_grace_s,
-        // Empty values are omitted, because these fields require feature level 3.
         headers: (!saved.headers.is_empty()).then(|| headers.collect()),
         id_prefix: Some(saved.id_prefix).filter(|prefix| !prefix.is_empty()),
         // The concurrency limit is restored with the queue's settings.
         concurrency: None,
     })
+}
+
+/// Whether the value that an existing queue has for `setting` can discard or reorder messages that
+/// the queue in the backup would have kept.
+fn endangers_messages(setting: &str, existing: &Settings, backed_up: &Settings) -> bool {
+    let drops = |settings: &Settings| {
+        settings.dead_letter_queue.is_none() && settings.exhausted == Exhausted::Drop
+    };
+    match setting {
+        "retention_s" => {
+            existing.retention_s.unwrap_or(u32::MAX) < backed_up.retention_s.unwrap_or(u32::MAX)
+        }
+        "exhausted" | "dead_letter_queue" => drops(existing) && !drops(backed_up),
+        "max_retries" => {
+            drops(existing)
+                && existing.max_retries.unwrap_or(u32::MAX)
+                    < backed_up.max_retries.unwrap_or(u32::MAX)
+        }
+        "per_key" => backed_up.per_key.ordered && !existing.per_key.ordered,
+        _ => false,
+    }
 }
 
 /// Whether nobody has configured `existing` since it was converted.

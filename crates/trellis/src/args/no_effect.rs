@@ -165,6 +165,7 @@ fn sample(arg: &Arg) -> String {
         "rate" | "per_key_rate" => "1/s",
         "key_from" | "dedup_from" => "/a",
         "label_from" => "a=/a",
+        "retention" | "history" | "failed_history" => "1s",
         "zone" => "UTC",
         "environment" => "test",
         _ => choices.first().map_or("1", |choice| choice.get_name()),

@@ -50,6 +50,8 @@ pub(super) fn run(command: ConfigCommand) -> Result<(), Failure> {
 
 /// Loads the certificates and the access file, and checks them against the settings.
 fn check_files(settings: &Settings) -> Result<(), Failure> {
+    trellis_tls::named_certificates()
+        .map_err(|reason| Failure::new(Exit::Config, format!("SSL_CERT_FILE: {reason}")))?;
     let security = PortSecurity::open(settings)?;
     if let Some(reason) = security.inspector.peer_certificate_error() {
         if security.inspector.needs_peer_certificate() {

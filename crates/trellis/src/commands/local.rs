@@ -16,7 +16,7 @@ mod topology;
 
 use std::{
     fs, io,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::SocketAddr,
     path::PathBuf,
     process::{ExitStatus, Stdio},
     time::Duration,
@@ -371,18 +371,7 @@ impl LocalCluster {
                 format!("cannot start node {}: {error}", node.index),
             )
         };
-        // A cluster that an earlier release created had no API port, so another program may be
-        // using it.
-        let api_setting = match TcpListener::bind((Ipv4Addr::LOCALHOST, node.ports.api)) {
-            Ok(_) => format!("api_listen=127.0.0.1:{}", node.ports.api),
-            Err(error) => {
-                self.print_progress(&format!(
-                    "node {} has no HTTP API: port {}: {error}",
-                    node.index, node.ports.api
-                ));
-                "api_listen=off".to_owned()
-            }
-        };
+        let api_setting = format!("api_listen=127.0.0.1:{}", node.ports.api);
         let mut child = Command::new(std::env::current_exe().map_err(start_failure)?)
             .args(["serve", "--set", &api_setting])
             .args(&node.arguments)

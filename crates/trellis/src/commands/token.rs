@@ -3,12 +3,7 @@
 //! This module creates the tokens that are stored in an access file. `trellis_cli` implements the
 //! rest.
 
-use std::{
-    fs::OpenOptions,
-    io::{Read as _, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
-    path::Path,
-};
+use std::{fs::OpenOptions, os::unix::fs::OpenOptionsExt as _, path::Path};
 
 use serde_json::json;
 use trellis_api::tokens::{NewToken, TokenKind};
@@ -16,6 +11,7 @@ use trellis_cli::{
     output::{check_secret_printed, print, print_stderr},
     tokens,
 };
+use trellis_limits::text;
 use trellis_service::{AccessFile, GeneratedToken};
 
 use crate::{
@@ -66,11 +62,6 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
         new.days,
     )
     .map_err(|reason| Failure::new(Exit::Usage, reason))?;
-    if token.access_key_id.is_some() {
-        print_stderr(
-            "all nodes must run a release with SQS support: earlier ones refuse an access file that has an access key\n",
-        );
-    }
     let text = tokens::credentials_text(token.access_key_id.as_deref(), &token.secret);
     let mut fields = json!({ "token": token.secret });
     if let Some(id) = &token.access_key_id {
@@ -98,31 +89,30 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Appends `entry` to an access file, if the result is valid. Appending preserves the file's
-/// comments, owner and mode. A new file is private, because it reveals the secrets of SQS keys.
+/// Appends `entry` to an access file, if the result is valid. The file keeps its comments,
+/// owner and mode. A new file is private, because it reveals the secrets of SQS keys.
 fn append(path: &Path, entry: &str) -> Result<(), Failure> {
     let file_name = path.display();
     let to_failure =
         |error| Failure::new(Exit::System, format!("cannot write {file_name}: {error}"));
     let opened = OpenOptions::new()
         .read(true)
-        .append(true)
+        .write(true)
+        .truncate(false)
         .create(true)
         .mode(0o600)
         .open(path);
-    let mut file = opened.map_err(to_failure)?;
+    let file = opened.map_err(to_failure)?;
     // `token revoke` rewrites the file under the same lock.
     file.lock().map_err(to_failure)?;
-    let mut existing = String::new();
-    file.read_to_string(&mut existing).map_err(to_failure)?;
+    let existing = text::read(&file).map_err(to_failure)?;
     let separator = match existing.as_str() {
         "" => "",
         text if text.ends_with('\n') => "\n",
         _ => "\n\n",
     };
-    AccessFile::check(&format!("{existing}{separator}{entry}"))
+    let contents = format!("{existing}{separator}{entry}");
+    AccessFile::check(&contents)
         .map_err(|reason| Failure::new(Exit::Usage, format!("{file_name}{reason}")))?;
-    file.write_all(format!("{separator}{entry}").as_bytes())
-        .and_then(|()| file.sync_all())
-        .map_err(to_failure)
+    tokens::rewrite_file(&file, &contents).map_err(to_failure)
 }

@@ -7,7 +7,7 @@
 //! This module checks only keys and types. [`Settings`](crate::config::settings::Settings) checks
 //! the values and how they relate.
 
-use std::{env, fs};
+use std::env;
 
 use toml::{Table, Value};
 use trellis_types::{limits, manual_link};
@@ -63,7 +63,7 @@ pub(crate) fn load(args: &ServeArgs) -> Result<LoadedConfig, ConfigError> {
         None => None,
         Some(path) => {
             let source = path.display().to_string();
-            let text = fs::read_to_string(path).map_err(|error| {
+            let text = trellis_limits::text::read_file(path).map_err(|error| {
                 ConfigError::new("--config", format!("{source} ({error})"), "a readable file")
             })?;
             Some((source, text))

@@ -100,7 +100,7 @@ fn inspect(dir: &Path) -> Option<(LocalNode, Vec<String>)> {
 /// replaced it. Both results describe every response.
 fn decide(local: LocalNode, responses: &[Result<RebuildSource, String>]) -> Result<String, String> {
     let is_related = |cluster: Option<ClusterId>| {
-        // Before 0.6.0, only the first node of a cluster reports which one it has replaced.
+        // It is enough that one node of a cluster reports which one that cluster has replaced.
         let has_replaced = |source: &RebuildSource| {
             source.cluster == cluster
                 && local
@@ -166,8 +166,7 @@ fn describe(voter: &RebuildSource) -> String {
     let name = &voter.name;
     match &voter.problem {
         Some(problem) => format!("{name}: {problem}"),
-        None if voter.can_scrub => format!("verified the data of {name}"),
-        None => format!("{name} runs an earlier release, which cannot verify its data"),
+        None => format!("verified the data of {name}"),
     }
 }
 
@@ -192,7 +191,6 @@ mod tests {
                 voters: vec![voters.iter().copied().map(NodeId).collect()],
                 ..Membership::default()
             },
-            can_scrub: true,
             ..RebuildSource::default()
         }
     }

@@ -113,7 +113,7 @@ fn queue_commands_describe_what_happens_to_failed_jobs() {
     );
     assert_eq!(
         shell.succeeds("queues set emails --max-retries 0 --no-dead-letter-queue"),
-        "emails: changed: dead_letter_queue failed -> none, max_retries 3 -> 0\nemails: when a job fails, it is dropped\n"
+        "emails: changed: dead_letter_queue failed -> none, max_retries 3 -> 0\nemails: when a job fails, it is buried\n"
     );
     let refused = shell.fails("queues create emails");
     assert!(

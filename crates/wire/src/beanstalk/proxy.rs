@@ -91,10 +91,8 @@ pub struct Welcome {
     /// beanstalkd's `max-job-size`.
     pub body_bytes_max: u32,
     pub heartbeat: Heartbeat,
-    /// The node works, but the proxy should prefer another. Older releases ignore this.
+    /// The node works, but the proxy should prefer another.
     pub is_slow: bool,
-    /// The node understands [`ProxyMessage::Keep`] and [`ProxyMessage::Answered`].
-    pub has_shortcuts: bool,
 }
 
 /// Shows that a node can execute commands.
@@ -215,17 +213,16 @@ impl Notice {
     pub fn encode(&self, out: &mut BytesMut) {
         // Writing to a buffer cannot fail.
         let _ = match self {
-            // Older releases look for `SLOW` only in the first optional word.
+            // Without `SHORTCUTS`, a proxy of 0.8.0 sends neither `Keep` nor `Answered`.
             Self::Welcome(node) => write!(
                 out,
-                "WELCOME {} {} {} {} {}{}{}",
+                "WELCOME {} {} {} {} {}{} SHORTCUTS",
                 node.cluster,
                 node.group.0,
                 node.body_bytes_max,
                 node.heartbeat.time.0,
                 node.heartbeat.routing_version,
-                if node.is_slow { " SLOW" } else { "" },
-                if node.has_shortcuts { " SHORTCUTS" } else { "" }
+                if node.is_slow { " SLOW" } else { "" }
             ),
             Self::Unavailable => out.write_str("UNAVAILABLE"),
             Self::Heartbeat(beat, report) => {
@@ -255,7 +252,6 @@ impl Notice {
                 body_bytes_max: words.parse()?,
                 heartbeat: words.heartbeat()?,
                 is_slow: words.contains("SLOW"),
-                has_shortcuts: words.contains("SHORTCUTS"),
             }),
             "UNAVAILABLE" => Self::Unavailable,
             "HEARTBEAT" => Self::Heartbeat(words.heartbeat()?, words.report()),
@@ -319,8 +315,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_welcome_only_appends_to_that_of_older_releases() {
-        for flags in ["", " SLOW", " SHORTCUTS", " SLOW SHORTCUTS"] {
+    fn a_welcome_is_that_of_the_previous_release() {
+        for flags in [" SHORTCUTS", " SLOW SHORTCUTS"] {
             let line = format!("WELCOME cluster 0 1 2 3{flags}\r\n");
             let mut encoded = BytesMut::new();
             Notice::parse(line.as_bytes()).unwrap().encode(&mut encoded);

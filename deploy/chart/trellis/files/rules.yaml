@@ -38,14 +38,11 @@ groups:
           summary: '{{ $labels.job }} and another cluster are serving the same jobs'
           runbook_url: docs/runbooks/TrellisSplitBrain.md
       - alert: TrellisNoTolerance
-        # The tolerance comes from the nodes that have a leader. If none of them exports it, a leader of an earlier release counts
-        # its reachable peers. Otherwise it is unknown (-1). A single voter is exempt, unless it awaits others.
+        # The tolerance comes from the nodes that have a leader. Without one it is unknown (-1). A single voter is exempt, unless it
+        # awaits others.
         expr: |
           (
             max by (namespace, job) (trellis_failure_tolerance and trellis_raft_has_leader == 1)
-            or max by (namespace, job) (
-              sum without (peer) (trellis_peer_present) - floor(trellis_raft_voters / 2) and trellis_raft_is_leader == 1
-            )
             or max by (namespace, job) (trellis_failure_tolerance)
           ) < 1
           and on (namespace, job) (

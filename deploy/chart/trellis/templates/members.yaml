@@ -20,20 +20,3 @@ data:
     peer_address = "{{ printf $address $i }}"
     {{ if lt $i $founders }}initial_members = {{ toJson $members }}{{ else }}join = {{ toJson $addresses }}{{ end }}
   {{- end }}
-
-{{- /* Pods created by chart 0.1.0 read their settings from this ConfigMap. It is kept unchanged while such a pod remains. */}}
-{{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
-{{- $isMounted := false }}
-{{- range $i := until 7 }}
-{{- range dig "spec" "volumes" list (lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $i)) }}
-{{- if and (eq .name "config") (eq (dig "configMap" "name" "" .) $name) }}{{ $isMounted = true }}{{ end }}
-{{- end }}
-{{- end }}
-{{- if $isMounted }}
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {{- include "trellis.metadata" (list $ $name) | nindent 2 }}
-data: {{- toYaml .data | nindent 2 }}
-{{- end }}
-{{- end }}

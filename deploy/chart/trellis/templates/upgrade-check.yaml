@@ -2,10 +2,10 @@
 Helm runs these Jobs before it changes anything, and stops if one fails. A rollback runs the hook of the revision that it
 returns to. It is often a repair, so only a loss of the quorum refuses it.
 
-They mount none of the nodes' Secrets or volumes, which the upgrade may be about to create. Image 0.1.0 lacks the commands.
+They mount none of the nodes' Secrets or volumes, which the upgrade may be about to create.
 */}}
 {{- $check := .Values.upgradeCheck | default dict }}
-{{- if and (dig "enabled" true $check) (ne (include "trellis.tag" . | splitList "@" | first) "0.1.0") }}
+{{- if dig "enabled" true $check }}
 {{- $restore := .Values.backup.restore }}
 {{- $replacesCluster := or $restore (.Values.recovery).pod }}
 {{- range $action := list "upgrade" "rollback" }}

@@ -66,19 +66,3 @@
 {{- end }}
 {{- end }}
 {{- end }}
-
-{{- /* Chart 0.1.0 let pods share fewer than three machines. Under the stricter rule, their rollout would stall. */}}
-{{- if and (eq .Values.spread.machines "DoNotSchedule") (gt (include "trellis.podCount" . | int) 1) }}
-{{- range dig "spec" "template" "spec" "topologySpreadConstraints" list (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
-{{- if and (eq .topologyKey "kubernetes.io/hostname") (eq .whenUnsatisfiable "DoNotSchedule") (not .minDomains) }}
-{{- $machines := list }}
-{{- range $i := until (int $.Values.replicas) }}
-{{- $machines = append $machines (dig "spec" "nodeName" "" (lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $i))) }}
-{{- end }}
-{{- $machines = compact $machines }}
-{{- if lt (len (uniq $machines)) (min 3 (len $machines)) }}
-{{- fail (printf "the pods run on %s, but this chart requires three machines by default: add --set spread.machines=ScheduleAnyway to keep sharing machines" (join ", " $machines)) }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- end }}

@@ -40,7 +40,7 @@ final class Response
         return "$this->status {$this->code()}";
     }
 
-    /** Returns why an existing queue would drop jobs or keep no failures. Nodes before 0.7.0 never say. */
+    /** Returns why an existing queue would drop jobs or keep no failures. */
     public function objection(): ?string
     {
         return is_string($this->body['objection'] ?? null) ? $this->body['objection'] : null;

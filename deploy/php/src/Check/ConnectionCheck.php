@@ -11,10 +11,6 @@ final class ConnectionCheck
 {
     public const DEFAULT_PORT = 11300;
     private const DEFAULT_SIZE_LIMIT = 65535;
-    /** Below this feature level, a proxy only relays bytes, and cannot be told from a node. */
-    private const PROXY_LEVEL = 4;
-    /** Older nodes do not object to a queue's settings, and a worker's token cannot read them. */
-    private const OBJECTION_VERSION = '0.7';
 
     /**
      * @param string $setting Where the application sets the address.
@@ -51,11 +47,6 @@ final class ConnectionCheck
         }
         $this->judgeProxy($server);
         $this->judgeSizeLimit((int) $stats['max-job-size']);
-        if (version_compare(str_replace('trellis ', '', $stats['version'] ?? '0'), self::OBJECTION_VERSION, '<')) {
-            $text = 'nodes before 0.7.0 do not say whether a queue drops jobs or keeps no failures. '
-                . 'See its retry limit and history with `trellis queues stats NAME`';
-            $this->findings->add(Verdict::Unchecked, 'queue', $text);
-        }
     }
 
     private function fail(string $advice): void
@@ -69,16 +60,12 @@ final class ConnectionCheck
     /** Only a node knows `trellis-hello`. A proxy of any version rejects it as an unknown command. */
     private function judgeProxy(Server $server): void
     {
-        $level = (int) ($server->stats['trellis-feature-level'] ?? 0);
         if (in_array($server->greeting, ['WELCOME', 'UNAVAILABLE'], true)) {
             $text = "there is no proxy, so a node's crash can repeat a job. "
                 . "Run `trellis proxy`, and put its address in $this->setting";
             $this->findings->add($this->withoutProxy, 'proxy', $text);
-        } elseif ($server->greeting === 'UNKNOWN_COMMAND' && $level >= self::PROXY_LEVEL) {
-            $this->findings->add(Verdict::Ok, 'proxy', 'the connection goes through `trellis proxy`');
         } else {
-            $text = 'this cluster cannot tell. Upgrade its nodes, and run `trellis upgrade finish`';
-            $this->findings->add(Verdict::Unchecked, 'proxy', $text);
+            $this->findings->add(Verdict::Ok, 'proxy', 'the connection goes through `trellis proxy`');
         }
     }
 

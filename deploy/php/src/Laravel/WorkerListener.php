@@ -20,6 +20,7 @@ use Trellis\FatalError;
 use Trellis\Log;
 use Trellis\Report;
 use Trellis\Shutdown;
+use WeakMap;
 
 /** Converts a worker's tubes, reports its failures, and postpones a job that ends it. */
 final class WorkerListener
@@ -30,11 +31,14 @@ final class WorkerListener
     private readonly Shutdown $shutdown;
     /** The job from Trellis that the worker has started last, unless it has returned. */
     private ?Job $current = null;
+    /** @var WeakMap<Job, int> Read when the job starts, because another worker may have it by the time it fails. */
+    private readonly WeakMap $attempts;
 
     public function __construct()
     {
         $this->log = new Log(fn (string $message) => logger()->error($message));
         $this->shutdown = new Shutdown(HandleExceptions::class, $this->afterFatalError(...));
+        $this->attempts = new WeakMap();
     }
 
     public function betweenJobs(Looping $event): void
@@ -58,6 +62,7 @@ final class WorkerListener
             $this->current = $job;
             $this->shutdown->watch();
         });
+        $this->guard($connection, 'could not read an attempt', fn () => $this->attempts[$job] = $job->attempts());
         // `queue:work --once` and `queue:listen` do not raise the event `Looping`.
         $this->guard($connection, 'could not convert a tube', function (Client $client) use ($job): void {
             if ($client->converter->isDue($job->getQueue())) {
@@ -79,14 +84,15 @@ final class WorkerListener
     {
         $job = $event->job;
         $this->guard($job->getConnectionName(), 'lost a report', function (Client $client) use ($event, $job): void {
-            // A report would mark a deleted job as failed, and could blame the next attempt of a released one.
+            // A report would mark a deleted job as failed. A released one has ended its attempt already.
             if ($job->isDeletedOrReleased() && !$event instanceof JobFailed) {
                 return;
             }
             $report = self::describe($event->exception ?? TimeoutExceededException::forJob($job));
             // At `JobFailed`, Laravel has deleted the job, but has not yet written it to `failed_jobs`.
             $send = $event instanceof JobFailed ? $client->reportOrDefer(...) : $client->report(...);
-            $this->withoutTimeout(fn () => $send($job->getQueue(), (string) $job->getJobId(), $report));
+            $attempt = $this->attempts[$job] ?? null;
+            $this->withoutTimeout(fn () => $send($job->getQueue(), (string) $job->getJobId(), $attempt, $report));
         });
     }
 
@@ -118,7 +124,8 @@ final class WorkerListener
             $job = $this->unfinishedJob();
             if ($job !== null) {
                 $this->guard($job->getConnectionName(), 'lost a report', function (Client $client) use ($job, $error) {
-                    $client->report($job->getQueue(), (string) $job->getJobId(), self::describe($error));
+                    $attempt = $this->attempts[$job] ?? null;
+                    $client->report($job->getQueue(), (string) $job->getJobId(), $attempt, self::describe($error));
                 });
             }
             $this->beforeExit();

@@ -14,10 +14,11 @@ use Symfony\Component\Messenger\Transport\Serialization\SerializerInterface;
 use Trellis\Beanstalk\PheanstalkSocket;
 use Trellis\Check\ConnectionCheck;
 use Trellis\Limits;
+use Trellis\Signals;
 
 /**
  * Messenger's beanstalkd transport, except that it has the package's socket, checks the numbers of a `put`, and can
- * release a job.
+ * release a job and read its attempt.
  */
 final class Transport extends BeanstalkdTransport
 {
@@ -43,14 +44,25 @@ final class Transport extends BeanstalkdTransport
         return parent::send($milliseconds < 0 ? $envelope->with(new DelayStamp($seconds)) : $envelope);
     }
 
+    /** Returns how often the job has been reserved. */
+    public function attempt(string $id): int
+    {
+        // Messenger's keepalive uses the same connection from a signal handler.
+        return (int) Signals::deferDuring(fn () => $this->pheanstalk->statsJob(self::job($id))->reserves);
+    }
+
     /** Gives a reserved job back, to be delivered after its time to run. */
     public function postpone(string $id, Envelope $envelope): void
     {
+        $priority = $envelope->last(BeanstalkdPriorityStamp::class)?->priority ?? Pheanstalk::DEFAULT_PRIORITY;
+        $this->pheanstalk->release(self::job($id), $priority, $this->timeToRun);
+    }
+
+    private static function job(string $id): object
+    {
         // Symfony 6.4 uses Pheanstalk 4.
-        $job = class_exists(\Pheanstalk\Values\JobId::class)
+        return class_exists(\Pheanstalk\Values\JobId::class)
             ? new \Pheanstalk\Values\JobId($id)
             : new \Pheanstalk\JobId((int) $id);
-        $priority = $envelope->last(BeanstalkdPriorityStamp::class)?->priority ?? Pheanstalk::DEFAULT_PRIORITY;
-        $this->pheanstalk->release($job, $priority, $this->timeToRun);
     }
 }

@@ -23,6 +23,7 @@ use Trellis\Log;
 use Trellis\Report;
 use Trellis\Settings;
 use Trellis\Shutdown;
+use WeakMap;
 
 /** Converts a worker's tubes, reports its failures, and postpones a message that ends it. */
 final class WorkerListener implements EventSubscriberInterface
@@ -35,6 +36,8 @@ final class WorkerListener implements EventSubscriberInterface
     private readonly Shutdown $shutdown;
     /** @var array<string, WorkerMessageReceivedEvent> The unfinished messages. A batch handler holds several. */
     private array $unfinished = [];
+    /** @var WeakMap<BeanstalkdReceivedStamp, ?int> Read at once, because another worker may get the job later. */
+    private readonly WeakMap $attempts;
 
     public function __construct(
         Settings $settings,
@@ -45,6 +48,7 @@ final class WorkerListener implements EventSubscriberInterface
         $this->shutdown = new Shutdown(ErrorHandler::class, $this->afterFatalError(...));
         $this->log = new Log($logger->error(...));
         $this->client = new Client($settings, $this->log);
+        $this->attempts = new WeakMap();
     }
 
     /** @return array<class-string, string|array{string, int}> */
@@ -80,6 +84,9 @@ final class WorkerListener implements EventSubscriberInterface
         if ($job !== null) {
             $this->unfinished[Path::job($job->getTube(), $job->getId())] = $event;
             $this->shutdown->watch();
+            $transport = $this->transports->find($event->getReceiverName());
+            $read = fn () => $this->attempts[$job] = $transport?->attempt($job->getId());
+            $this->log->guard('could not read an attempt', $read);
             $convert = fn () => $this->client->converter->convertIfDue($job->getTube());
             $this->log->guard('could not convert a tube', $convert);
         }
@@ -121,7 +128,9 @@ final class WorkerListener implements EventSubscriberInterface
         foreach ($this->unfinished as $event) {
             $job = $event->getEnvelope()->last(BeanstalkdReceivedStamp::class);
             $transport = $this->transports->find($event->getReceiverName());
-            $this->log->guard('lost a report', fn () => $this->client->report($job->getTube(), $job->getId(), $report));
+            $attempt = $this->attempts[$job] ?? null;
+            $send = fn () => $this->client->report($job->getTube(), $job->getId(), $attempt, $report);
+            $this->log->guard('lost a report', $send);
             $postpone = fn () => $transport?->postpone($job->getId(), $event->getEnvelope());
             $this->log->guard('could not postpone a message', $postpone);
         }
@@ -144,7 +153,7 @@ final class WorkerListener implements EventSubscriberInterface
         }
         // Messenger has sent the copy for a retry, but has not deleted the original. After a long wait, both would run.
         $report = new Report(get_debug_type($error), $error, !$givesUp, $this->root);
-        $this->client->reportOrDefer($job->getTube(), $job->getId(), $report);
+        $this->client->reportOrDefer($job->getTube(), $job->getId(), $this->attempts[$job] ?? null, $report);
     }
 
     /** @return array<string, mixed> */

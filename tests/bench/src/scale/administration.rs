@@ -229,8 +229,8 @@ fn restore_and_destroy(operator: &mut Operator, tube: &TubeName, count: u64) {
     });
     operator.time("start it and two empty nodes", Cluster::start_nodes);
     operator.commands(BULK_CHANGES);
-    operator.observe("expire a tenth with --retention 1", |cluster, leader| {
-        cluster.run_cli(leader, "queues set other --retention 1 --yes")?;
+    operator.observe("expire a tenth with --retention 1s", |cluster, leader| {
+        cluster.run_cli(leader, "queues set other --retention 1s --yes")?;
         wait_for_ready(leader, "other", 0)
     });
     operator.observe("dead-letter a tenth", |cluster, leader| {

@@ -68,8 +68,6 @@ pub enum Call {
     StatsTube {
         tube: TubeName,
     },
-    /// Below feature level 4, some client must use or watch the tube throughout the pause.
-    /// Otherwise an empty tube may be removed, and its pause with it.
     PauseTube {
         tube: TubeName,
         delay: Seconds,

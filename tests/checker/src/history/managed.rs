@@ -21,8 +21,8 @@ pub struct ManagedLoad {
 #[serde(rename_all = "kebab-case")]
 #[allow(missing_docs)] // each variant describes its fields
 pub enum Event {
-    /// The scenario begins, while the cluster is at this feature level or above.
-    Began { scenario: Box<Scenario>, level: u32 },
+    /// The scenario begins.
+    Began { scenario: Box<Scenario> },
     /// A message is about to be sent.
     Sending { message: usize },
     /// The cluster acknowledged the send.

@@ -221,9 +221,6 @@ pub struct TimeBounds {
     pub late_ms: u64,
     /// The node lease: how long an unreachable node keeps its sessions.
     pub lease_ms: u64,
-    /// Whether the cluster may be below feature level 4, at which it orphans no reservations.
-    #[serde(default)]
-    pub releases_at_once: bool,
 }
 
 /// The minimum activity of a run. A run that falls short cannot pass.
@@ -342,7 +339,6 @@ impl Default for TimeBounds {
             early_ms: 150,
             late_ms: 5_000,
             lease_ms: 10_000,
-            releases_at_once: false,
         }
     }
 }

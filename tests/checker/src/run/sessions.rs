@@ -87,7 +87,6 @@ impl Run {
         let (closed_at, closed_by) = connection.closed.unwrap_or((Nanos::MAX, ClosedBy::Client));
         let ended_by = |effect, began_at: Nanos, from: Nanos| {
             let grace_ms = match (effect, connection.node.as_str()) {
-                _ if self.header.bounds.releases_at_once => 0,
                 // A load balancer disconnects from a failed node, which may be alive to notice.
                 (Effect::Restore, _) | (_, BALANCER) => 0,
                 (_, PROXY) => RESUMABLE_GRACE_MS.min(self.header.bounds.lease_ms),
@@ -289,9 +288,7 @@ impl Run {
             let stalls = self.stalls_of(&self.groups.involved(op));
             self.is_exposed(op.connection, from, to) || stalls.postpone(from) - from > SECOND
         };
-        op.is_claim
-            && !self.header.bounds.releases_at_once
-            && !(to - from >= CLAIM_TIMEOUT && may_time_out())
+        op.is_claim && !(to - from >= CLAIM_TIMEOUT && may_time_out())
     }
 
     /// Whether the cluster may have revoked a reservation of this reserve before it completed. That

@@ -176,9 +176,8 @@ fn pick<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
 }
 
 impl Scenario {
-    /// Generates scenario `number` of the run with this seed. The scenario uses only features that
-    /// are available at the feature level `level`.
-    pub fn generate(seed: u64, number: u32, groups: usize, level: u32) -> Self {
+    /// Generates scenario `number` of the run with this seed.
+    pub fn generate(seed: u64, number: u32, groups: usize) -> Self {
         use Consumer::{Batch, Beanstalk, Lease, OtherWebhook, Webhook};
         let random = &mut StdRng::seed_from_u64(seed.rotate_left(32) ^ u64::from(number));
         let webhook = random.random_bool(0.3);
@@ -227,17 +226,17 @@ impl Scenario {
             retention_s: random.random_bool(0.12).then_some(2),
             messages: Vec::new(),
             operation,
-            no_grace: level >= 3 && webhook && status.is_some() && random.random_bool(0.15),
+            no_grace: webhook && status.is_some() && random.random_bool(0.15),
             outage: (webhook && random.random_bool(0.6)).then_some(outage),
             capacity: None,
         };
-        if level >= 4 && webhook && scenario.outage.is_none() && !scenario.no_grace {
+        if webhook && scenario.outage.is_none() && !scenario.no_grace {
             scenario.capacity = Some(number % 3).filter(|capacity| *capacity > 0);
         }
         let count = pick(random, &[1, 4, 10, 16, 24]);
         let poisoned = pick(random, &[0, 0, 0, 1, 1, 7]);
         for number in 0..count {
-            let mut message = scenario.generate_message(random, number < count / 2, level);
+            let mut message = scenario.generate_message(random, number < count / 2);
             if webhook && number < poisoned {
                 message.poison = true;
                 // A key of its own, so that only the circuit breaker can delay other messages.
@@ -248,14 +247,14 @@ impl Scenario {
         scenario
     }
 
-    fn generate_message(&self, random: &mut StdRng, first_half: bool, level: u32) -> Message {
+    fn generate_message(&self, random: &mut StdRng, first_half: bool) -> Message {
         let before = |operation| first_half && self.operation == Some(operation);
         let route = match random.random_range(0..30) {
             _ if before(Operation::Move) && random.random_bool(0.7) => Route::Source,
             0..4 => Route::Put,
             4 => Route::Schedule,
-            5..8 if level >= 3 => Route::Import,
-            8..12 if level >= 3 && before(Operation::Redrive) => Route::ImportDead,
+            5..8 => Route::Import,
+            8..12 if before(Operation::Redrive) => Route::ImportDead,
             _ => Route::Http,
         };
         let script = match random.random_range(0..30) {

@@ -144,7 +144,6 @@ impl Fixture {
                 early_ms: 50,
                 late_ms: 500,
                 lease_ms: 2_000,
-                releases_at_once: false,
             },
             requirements,
             local_reads: false,

@@ -19,7 +19,6 @@ use trellis_checker::{
 #[derive(Clone)]
 struct ManagedFixture {
     scenario: Scenario,
-    level: u32,
     /// The records before the scenario begins, and the time at which it does.
     earlier: Vec<Record>,
     began_at: u64,
@@ -46,7 +45,6 @@ fn history(change: impl FnOnce(&mut Scenario)) -> ManagedFixture {
     change(&mut scenario);
     ManagedFixture {
         scenario,
-        level: 3,
         earlier: Vec::new(),
         began_at: 1,
         records: Vec::new(),
@@ -176,7 +174,6 @@ impl ManagedFixture {
         };
         let event = Event::Began {
             scenario: Box::new(self.scenario.clone()),
-            level: self.level,
         };
         let mut records = vec![Record::Header(header)];
         records.extend(self.earlier.clone());
@@ -244,7 +241,7 @@ fn a_message_is_neither_duplicated_nor_resurrected() {
 }
 
 #[test]
-fn an_unseen_delivery_counts_only_below_level_3_or_if_clients_were_cut_off() {
+fn an_unseen_delivery_counts_only_if_clients_were_cut_off() {
     let charged = |fault| {
         history(|_| {})
             .fault(fault)
@@ -252,11 +249,6 @@ fn an_unseen_delivery_counts_only_below_level_3_or_if_clients_were_cut_off() {
     };
     charged(1).assert_violates(&[M2]);
     charged(16).assert_passes();
-    ManagedFixture {
-        level: 2,
-        ..charged(1)
-    }
-    .assert_passes();
 }
 
 #[test]
@@ -441,10 +433,8 @@ fn retention_starts_when_a_message_is_due() {
 }
 
 #[test]
-fn no_message_outlives_its_retention_from_level_4() {
-    let old = history(|fields| fields.retention_s = Some(2));
-    old.wait(60).work(0, Ack).assert_passes();
-    let sent = ManagedFixture { level: 4, ..old };
+fn no_message_outlives_its_retention() {
+    let sent = history(|fields| fields.retention_s = Some(2));
     sent.wait(1).work(0, Ack).assert_passes();
     sent.wait(60).work(0, Ack).assert_violates(&[M6]);
     sent.fault(47).wait(60).work(0, Ack).assert_passes();

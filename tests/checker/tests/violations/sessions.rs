@@ -137,9 +137,6 @@ fn the_reservation_of_a_failed_node_lasts_for_the_node_lease() {
     redelivered_at(1_050).assert_violates(I24);
     redelivered_at(10_000).assert_violates(I24);
     redelivered_at(11_000).assert_passes();
-    let mut below_level_4 = redelivered_at(1_050);
-    below_level_4.header().bounds.releases_at_once = true;
-    below_level_4.assert_passes();
 }
 
 #[test]

@@ -69,7 +69,11 @@ mod smoke {
 fn discarded_messages_are_logged_with_queue_and_reason() {
     let cluster = start_node();
     Queue::create(&cluster, "stale", json!({"retention_s": 1})).send(0..1);
-    let once = Queue::create(&cluster, "once", json!({"max_retries": 0}));
+    let once = Queue::create(
+        &cluster,
+        "once",
+        json!({"max_retries": 0, "exhausted": "drop"}),
+    );
     once.send(0..1);
     once.expect_ok(
         "POST",

@@ -37,7 +37,11 @@ fn a_lone_message_survives_an_outage_unless_the_grace_period_is_zero() {
             1 => Reaction::Close,
             _ => Reaction::Respond(204, ""),
         });
-        let queue = Queue::create(&cluster, name, json!({"max_retries": 0}));
+        let queue = Queue::create(
+            &cluster,
+            name,
+            json!({"max_retries": 0, "exhausted": "drop"}),
+        );
         queue.expect_ok(
             "PUT",
             "/consumer",

@@ -52,8 +52,13 @@ fn a_worker_crash_costs_an_attempt_but_a_node_crash_does_not() {
         Duration::from_secs(30),
     );
     assert_eq!(placed.unwrap().status, 200);
-    let queues = ["beanstalk", "websocket", "lease"]
-        .map(|name| Queue::create(&cluster, name, json!({"max_retries": 0})));
+    let queues = ["beanstalk", "websocket", "lease"].map(|name| {
+        Queue::create(
+            &cluster,
+            name,
+            json!({"max_retries": 0, "exhausted": "drop"}),
+        )
+    });
     for queue in queues {
         queue.send(0..1);
         // Retry, because a stall of the test machine counts as a cluster fault, and the message is

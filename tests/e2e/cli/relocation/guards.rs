@@ -10,9 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use trellis_testkit::{Client, Release, user::text, wait_until};
 
-use super::{
-    MOVE, bodies, consumers::WebSocketWorker, tube, two_shards, two_shards_with, when_linked,
-};
+use super::{MOVE, bodies, consumers::WebSocketWorker, tube, two_shards, two_shards_with};
 use crate::cli::{ChildGuard, Outcome, Shell, binary};
 
 const OTHER_MOVE: &str = "tubes relocate a.* --group 1 --dir other --yes";
@@ -256,32 +254,15 @@ fn a_websocket_serves_its_other_queues_and_closes_when_a_missing_one_is_back() {
     }
 }
 
-mod release_fbe9db4 {
+mod release_01071ffd {
     use super::*;
-
-    #[test]
-    fn producers_are_served_while_its_backup_delays_the_copy() {
-        let shell = when_linked(Shell::with_server(&Release::V0_7.binary(), 2));
-        shell.ok("tubes put a.mail 1");
-        let backup = block_backups(&shell);
-        shell.prints(&format!("{MOVE} --dry-run"), "only copy the whole shard");
-        let mut command = shell.start(&format!("{MOVE} --yes"), "");
-        let stderr = BufReader::new(command.stderr.take().expect("a pipe"));
-        let mut lines = stderr.lines().map(|line| line.expect("text"));
-        assert!(lines.any(|line| line.contains("already writing a backup")));
-        shell.ok("tubes put a.mail 2");
-        drop(backup);
-        lines.for_each(drop);
-        Outcome::wait_for(command).expect_exit(0, "no job was repeated");
-        assert_eq!(bodies(&shell, "a.mail"), [1, 2]);
-    }
 
     #[test]
     fn its_interrupted_move_is_finished_with_the_retention() {
         let shell = two_shards();
         shell.ok("queues create a.mail --retention 1h");
         shell.ok("queues send a.mail 1");
-        let mut old = shell.command(&Release::V0_7.binary(), b"");
+        let mut old = shell.command(&Release::V0_8.binary(), b"");
         old.args(MOVE.split(' ')).arg("--yes");
         let mut command = ChildGuard(old.spawn().expect("it starts"));
         let stderr = BufReader::new(command.0.stderr.take().expect("a pipe"));

@@ -115,21 +115,12 @@ fn a_move_keeps_settings_and_jobs_and_its_plan_names_what_it_loses() {
     check_move(&two_shards());
 }
 
-mod release_fbe9db4 {
+mod release_01071ffd {
     use super::*;
 
     #[test]
     fn moves_a_tenant() {
-        check_move(&when_linked(Shell::with_server(&Release::V0_7.binary(), 2)));
-    }
-}
-
-mod release_ce5ddb2 {
-    use super::*;
-
-    #[test]
-    fn moves_a_tenant() {
-        check_move(&when_linked(Shell::with_server(&Release::V0_6.binary(), 2)));
+        check_move(&when_linked(Shell::with_server(&Release::V0_8.binary(), 2)));
     }
 }
 

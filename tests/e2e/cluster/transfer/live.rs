@@ -53,7 +53,8 @@ fn ready_delayed_and_buried_jobs_move_to_trellis_and_back() {
     );
 
     let reverse_endpoints = from_to_args(new.address(), old.address());
-    let outcome = run_import(&join_args(&reverse_endpoints, &[]));
+    // The node has no HTTP API, so the import cannot tell that its tubes are plain.
+    let outcome = run_import(&join_args(&reverse_endpoints, &["--yes"]));
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     assert_eq!(read_inventory(new.address()), Inventory::new());
     assert_same(&before, &read_inventory(old.address()));

@@ -18,7 +18,13 @@ fn a_target_without_an_api_gets_the_jobs_and_the_loss_is_reported() {
         (node(), "no usable HTTP API"),
     ] {
         let to = target.address().to_string();
-        let outcome = run_import(&["--backup", &backup, "--tube", "ledger", "--to", &to]);
+        let args = ["--backup", &backup, "--tube", "ledger", "--to", &to];
+        let refused = run_import(&args);
+        assert!(
+            refused.code == Some(1) && refused.stderr.contains("pass --yes"),
+            "{refused:?}"
+        );
+        let outcome = run_import(&[&args[..], &["--yes"]].concat());
         assert_eq!(
             (outcome.code, &outcome.report["moved"]),
             (Some(0), &3.into()),

@@ -29,7 +29,7 @@ fn an_import_between_clusters_needs_the_right_to_tell_them_apart() {
         servers.1.address(),
         servers.2.address(),
     );
-    let import = |from, to| run_import(&join_args(&from_to_args(from, to), &[]));
+    let import = |from, to| run_import(&join_args(&from_to_args(from, to), &["--yes"]));
     let reason = format!("{restricted}: the import needs the permission produce:trellis-import-*");
     for (from, to) in [
         (open, restricted),
@@ -103,7 +103,7 @@ fn counts(address: SocketAddr) -> [u32; 3] {
 }
 
 fn assert_refused(args: &[&str], permission: &str) {
-    let outcome = run_import(args);
+    let outcome = run_import(&[args, &["--yes"]].concat());
     assert_eq!(outcome.code, Some(1), "{outcome:?}");
     let reason = format!("needs the permission {permission} ");
     assert!(outcome.stderr.contains(&reason), "{outcome:?}");
@@ -226,7 +226,7 @@ fn delayed_and_buried_jobs_move_without_admin() {
     fill(old, 30);
     let before = counts(old);
     for (from, to) in [(old, new), (new, old)] {
-        let outcome = run_import(&join_args(&from_to_args(from, to), &[]));
+        let outcome = run_import(&join_args(&from_to_args(from, to), &["--yes"]));
         assert_eq!((outcome.code, counts(to)), (Some(0), before), "{outcome:?}");
     }
 }

@@ -81,7 +81,7 @@ fn url(queue: &str) -> String {
 }
 
 #[test]
-fn the_data_directory_is_intact_before_and_after_the_upgrade_is_finished() {
+fn the_data_directory_is_intact_before_and_after_a_restart() {
     check_data_directory(Release::V0_2);
 }
 
@@ -97,13 +97,8 @@ pub(super) fn check_data_directory(release: Release) -> ReleaseFixture {
     fixture.assert_intact();
     fixture.assert_sqs_intact();
     fixture.assert_history_intact();
-    assert_eq!(fixture.nodes.status(0)["feature_level"], release.level);
-    assert_eq!(
-        fixture.file("node-0/FORMAT"),
-        format!("trellis {}\n", release.level + 1)
-    );
 
-    fixture.finish_upgrade();
+    fixture.restart();
     fixture.assert_sqs_intact();
     fixture.assert_history_intact();
     let receipt = fixture.file("level-3/receipt");

@@ -1,4 +1,4 @@
-//! The archives of releases 0.6.0 and 0.7.0, which also have an expired failed job, a period for
+//! The archives of releases 0.6.0 to 0.8.0, which also have an expired failed job, a period for
 //! failed jobs, and a token that converts tubes. See `tests/folders/level-7.sh`.
 
 use trellis_testkit::Release;
@@ -38,6 +38,16 @@ fn the_data_directory_of_0_7_0_is_intact() {
 #[test]
 fn the_backup_of_0_7_0_is_restored() {
     check_backup(Release::V0_7);
+}
+
+#[test]
+fn the_data_directory_of_0_8_0_is_intact() {
+    check_data_directory(Release::V0_8);
+}
+
+#[test]
+fn the_backup_of_0_8_0_is_restored() {
+    check_backup(Release::V0_8);
 }
 
 fn check_data_directory(release: Release) {

@@ -7,20 +7,15 @@ mod level_5;
 mod level_6;
 mod level_7;
 
-use std::{
-    fs,
-    io::Write as _,
-    net::{SocketAddr, TcpStream},
-    path::PathBuf,
-};
+use std::{fs, net::SocketAddr, path::PathBuf};
 
 use serde_json::{Map, Value, json};
-use trellis_queue::FEATURE_LEVEL;
+use trellis_queue::SERVING_LEVEL;
 use trellis_testkit::{
     Release,
     process::{Nodes, clean_command, trellis_binary},
     receiver::{Reaction, Receiver},
-    user::{User, text, user_at},
+    user::{User, user_at},
     wait_until,
 };
 
@@ -85,9 +80,8 @@ impl ReleaseFixture {
         }
     }
 
-    /// Runs `trellis` in the archive's directory, asserts that it succeeds, and returns its
-    /// standard error.
-    fn run(&self, line: &str) -> String {
+    /// Runs `trellis` in the archive's directory, and asserts that it succeeds.
+    fn run(&self, line: &str) {
         let launch = &self.nodes.nodes[0].launch;
         let output = clean_command(&launch.binary)
             .args(line.split(' '))
@@ -96,7 +90,6 @@ impl ReleaseFixture {
             .output()
             .expect("it runs");
         assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8_lossy(&output.stderr).into_owned()
     }
 
     fn file(&self, name: &str) -> String {
@@ -126,15 +119,13 @@ impl ReleaseFixture {
         expected.len()
     }
 
-    /// Finishes the upgrade, then kills and restarts the node. The data must be intact before and
-    /// after the restart.
-    fn finish_upgrade(&mut self) {
-        let admin = self.nodes.admin_address(0);
-        self.run(&format!("upgrade finish --addr {admin}"));
-        self.assert_intact();
+    /// Kills and restarts the node, which has raised its level. The data must still be intact.
+    fn restart(&mut self) {
+        assert_eq!(self.nodes.status(0)["feature_level"], SERVING_LEVEL);
         self.nodes.kill(0);
         self.nodes.start_all();
-        assert_eq!(self.nodes.status(0)["feature_level"], FEATURE_LEVEL);
+        let format = format!("trellis {}\n", SERVING_LEVEL + 1);
+        assert_eq!(self.file("node-0/FORMAT"), format);
         self.assert_intact();
     }
 
@@ -247,7 +238,7 @@ fn assert_includes(found: &Value, expected: &Value, location: &str) {
 }
 
 #[test]
-fn the_data_directory_opens_intact_and_keeps_its_level_until_the_upgrade_is_finished() {
+fn the_data_directory_opens_intact() {
     let mut fixture = ReleaseFixture::unpack(Release::V0_1);
     fixture.nodes.start_all();
     fixture.assert_intact();
@@ -257,25 +248,7 @@ fn the_data_directory_opens_intact_and_keeps_its_level_until_the_upgrade_is_fini
             id
         );
     }
-    let import = json!({ "messages": [{ "body_base64": "" }] });
-    assert_eq!(
-        fixture
-            .api
-            .expect_error("POST", "/queues/idle/import", import)
-            .1,
-        "upgrade_unfinished"
-    );
-    let output = fixture.run(&format!(
-        "import --backup backup.trellis --tube last --to {}",
-        fixture.nodes.address(0)
-    ));
-    assert!(
-        output.contains("requires feature level 3") && output.contains("lost"),
-        "{output}"
-    );
-    assert_eq!(fixture.nodes.status(0)["feature_level"], 2);
-
-    fixture.finish_upgrade();
+    fixture.restart();
     fixture.assert_usable();
 }
 
@@ -284,53 +257,4 @@ fn the_backup_is_restored_intact_and_costs_no_attempt() {
     let mut fixture = ReleaseFixture::unpack(Release::V0_1);
     fixture.restore();
     fixture.assert_usable();
-}
-
-/// Below feature level 3, the node closes a queue while it empties it. If the deletion does not
-/// finish, the node must reopen the queue.
-#[test]
-fn an_unfinished_deletion_at_level_2_leaves_the_queue_open() {
-    let mut fixture = ReleaseFixture::unpack(Release::V0_1);
-    fixture.nodes.start_all();
-    let client = fixture.api;
-    client.expect_ok("PUT", "/queues/q", json!({}));
-    // At this level a request deletes at most 10,000 messages, so two requests cannot empty this
-    // queue.
-    let batch: Vec<_> = (0..100).map(|_| json!({"body": 1})).collect();
-    for _ in 0..207 {
-        client.expect_ok("POST", "/queues/q/messages", json!({ "messages": batch }));
-    }
-    let selected = client.expect_ok("POST", "/queues/q/selections", json!({"all": true}));
-    let path = format!("/queues/q?selection={}", text(&selected["selection"]));
-    let mut abandoned = TcpStream::connect(fixture.address).expect("the server is listening");
-    let request = format!("DELETE /v1{path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    abandoned
-        .write_all(request.as_bytes())
-        .expect("the write succeeds");
-    let queue = || client.expect_ok("GET", "/queues/q", Value::Null);
-    wait_until("the first deleted messages", || {
-        let queue = queue();
-        let has_started = queue["ready"].as_u64() < Some(20_700);
-        has_started.then_some(()).ok_or(queue)
-    });
-    drop(abandoned);
-
-    // Repeat the request, possibly while the first one is still running.
-    let (status, error) = client.request("DELETE", &path, &Value::Null);
-    assert_eq!((status, &error["code"]), (409, &json!("not_empty")));
-    wait_until("an open queue", || {
-        let queue = queue();
-        let is_open = queue["settings"]["closed"] == false;
-        is_open.then_some(()).ok_or(queue)
-    });
-    client.expect_ok("POST", "/queues/q/messages", json!({"body": 1}));
-    // The selection does not include that message, so the deletion cannot continue.
-    let remainder_path = format!("/queues/q?selection={}", text(&error["selection"]));
-    assert_eq!(
-        client
-            .expect_error("DELETE", &remainder_path, Value::Null)
-            .1,
-        "not_empty"
-    );
-    assert!(queue()["ready"].as_u64() > Some(1));
 }

@@ -75,6 +75,8 @@ thread_local! {
 }
 
 impl Environment for ClientHost {
+    const RUNS_ONLY_THIS_BUILD: bool = true;
+
     type Stream = Socket;
 
     fn connect(&self, node: usize) -> ConnectFuture<Socket> {

@@ -231,7 +231,7 @@ impl Host {
                 slow_node_delay: trellis_node::cluster::SLOW_NODE_DELAY_DEFAULT,
                 scrub_period: SCRUB_PERIOD,
             },
-            version: "0.0.0-sim".to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }
 

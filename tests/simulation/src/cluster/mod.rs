@@ -40,6 +40,7 @@ mod lasting;
 mod logging;
 mod nemesis;
 mod net;
+mod old_data;
 mod outcome;
 mod peer_network;
 mod proxy;

@@ -19,7 +19,6 @@ use trellis_checker::{
     workload::Profile,
 };
 use trellis_node::NodeSettings;
-use trellis_queue::{FEATURE_LEVEL, Feature};
 use trellis_testkit::recording::{
     self,
     managed::{COMPLETION_TIMEOUT, Load},
@@ -32,6 +31,7 @@ use super::{
     logging,
     nemesis::Nemesis,
     net::Net,
+    old_data,
     outcome::Outcome,
     proxy,
     recovery::{RECOVERY_TIMEOUT_MS, all_are_voters, all_converged, all_ready},
@@ -136,8 +136,6 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
             // checkpoint ignores.
             early_ms: 400,
             late_ms: 1_000,
-            releases_at_once: earlier_level
-                .is_some_and(|level| !Feature::OrphanedReservations.is_enabled_at(level)),
         },
         requirements: Requirements {
             acknowledged: acknowledged_min(config),
@@ -165,12 +163,11 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     if config.is_sharded() {
         shards::adapt_header(&mut header, &profile);
     }
-    let load = Load::new(&header, node_count, earlier_level.unwrap_or(FEATURE_LEVEL));
+    let load = Load::new(&header, node_count);
     let out = File::create(history_path).map_err(describe_error)?;
     let net = Net::new(seed);
-    // Below feature level 4, the proxy is only a load balancer. It also serves only one shard.
-    let uses_proxy = !config.is_sharded()
-        && earlier_level.is_none_or(|level| Feature::ResumableSessions.is_enabled_at(level));
+    // The proxy serves only one shard.
+    let uses_proxy = !config.is_sharded();
     let clients = client_context(node_count, uses_proxy, &net, profile, Box::new(out), header);
     let mut world = World::new(seed, net, clients.clone(), node_lease)?;
     if config.is_sharded() {
@@ -243,6 +240,10 @@ fn run_phases(
     load: &Arc<Load>,
     injected: &mut Injected,
 ) -> bool {
+    let variant = config.variant();
+    if variant.earlier_level.is_some() {
+        old_data::start(world, config.seed);
+    }
     for index in 0..world.hosts.len() {
         world.start(index);
     }
@@ -253,7 +254,6 @@ fn run_phases(
         return abort_run(world, "the two shards have not joined");
     }
 
-    let variant = config.variant();
     if variant.has_deposed_leader {
         deposed_leader::run(world);
     }
@@ -280,14 +280,11 @@ fn run_phases(
     let damage = variant.has_damaged_leader.then(|| damage::run(world));
     *injected = if config.has_schedule() {
         let end = world.now + config.seconds * 1_000 * SCHEDULE_TIME_FACTOR;
-        let upgrade_at = world.now.midpoint(end);
-        schedule::run(world, config.seed, end, &|world| {
-            run_background_events(world, load, upgrade_at)
-        })
+        schedule::run(world, config.seed, end, &report_dead_letter_incidents)
     } else if config.is_sharded() {
         shards::run(world, config.seed)
     } else {
-        run_nemesis(config, world, load)
+        run_nemesis(config, world)
     };
     let damage_count = damage.flatten().map(|number| (number, 1));
     injected.fault_counts.extend(damage_count);
@@ -338,7 +335,7 @@ fn run_phases(
 
 /// Injects the long-lasting fault that the seed selects, if any, and then random faults. Repairs
 /// all faults before it returns.
-fn run_nemesis(config: &RunConfig, world: &mut World, load: &Load) -> Injected {
+fn run_nemesis(config: &RunConfig, world: &mut World) -> Injected {
     let (variant, clients) = (config.variant(), world.clients.clone());
     let lasting = LastingFault::for_seed(config.seed).and_then(|fault| fault.run(world));
     let mut injector = Nemesis::new(config.seed, variant.has_single_faults, world.now);
@@ -363,7 +360,7 @@ fn run_nemesis(config: &RunConfig, world: &mut World, load: &Load) -> Injected {
         && world.violations.is_empty()
     {
         injector.tick(world);
-        run_background_events(world, load, start.midpoint(end));
+        report_dead_letter_incidents(world);
         world.tick();
     }
     injector.heal_all(world);
@@ -371,15 +368,6 @@ fn run_nemesis(config: &RunConfig, world: &mut World, load: &Load) -> Injected {
         extra_host: injector.extra_host(),
         fault_counts: injector.fault_counts,
     }
-}
-
-/// Runs the events other than faults that are due in this millisecond: the upgrade, and the reports
-/// of dead-letter incidents.
-fn run_background_events(world: &World, load: &Load, upgrade_at: u64) {
-    if world.now.is_multiple_of(1_000) && world.now > upgrade_at {
-        finish_upgrade(world, load);
-    }
-    report_dead_letter_incidents(world);
 }
 
 /// Every 500 ms, makes one node report an incident of a dead-letter queue, as a slow reader would.
@@ -393,25 +381,12 @@ fn report_dead_letter_incidents(world: &World) {
     host.spawn(|node| async move {
         let queue = node.data_plane().with_machine(|machine| {
             let mut names = machine.queues().map(|(name, _)| name.clone());
-            // Below level 4 the leader records the fault for all queues.
-            names.find(|name| machine.has(Feature::QueueFaults) && name.as_str().ends_with(".dead"))
+            names.find(|name| name.as_str().ends_with(".dead"))
         });
         if let Some(queue) = queue.flatten() {
             node.data_plane().report_queue_incident(&queue);
         }
     });
-}
-
-/// Asks the leader to raise the feature level to the newest one. Once it has, reports that level to
-/// the managed load.
-fn finish_upgrade(world: &World, load: &Load) {
-    let Some(leader) = world.leader().map(|leader| &world.hosts[leader]) else {
-        return;
-    };
-    match leader.status().map(|status| status.feature_level) {
-        Some(FEATURE_LEVEL) => load.raise_level(FEATURE_LEVEL),
-        _ => leader.spawn(|node| async move { drop(node.cluster().finish_upgrade().await) }),
-    }
 }
 
 /// Reads each initial member's final state through its client port, and writes it to the history.

@@ -1,7 +1,7 @@
 //! The options of a run that are computed directly from its seed. The
 //! [lasting fault](super::lasting) is selected separately.
 
-use trellis_queue::FEATURE_LEVEL;
+use trellis_queue::SERVING_LEVEL;
 
 use super::shards;
 
@@ -34,7 +34,7 @@ pub(super) struct Variant {
     pub(super) nodes: usize,
     /// The name of the workload profile for the clients of ordinary beanstalkd tubes.
     pub(super) profile: &'static str,
-    /// If set, the cluster starts at this feature level and is upgraded during the faults.
+    /// If set, the cluster [starts on data](super::old_data) of this feature level.
     pub(super) earlier_level: Option<u32>,
     /// Whether the run also uses managed queues. If it does not, the beanstalkd clients may send
     /// commands with guessed job IDs, because these cannot hit a managed queue's message.
@@ -94,8 +94,7 @@ impl Variant {
         let has_five_nodes = seed.is_multiple_of(6)
             || ((has_single_faults || has_deposed_leader || has_clock_faults || has_schedule)
                 && is_every_third_of_its_kind);
-        // Level 1 is excluded, because it has no managed queues.
-        let earlier_levels = 2..FEATURE_LEVEL;
+        let earlier_levels = 1..SERVING_LEVEL;
         let turn = seed / 5 % earlier_levels.len() as u64;
         Self {
             nodes: if has_five_nodes { 5 } else { 3 },
@@ -142,10 +141,8 @@ mod tests {
                 assert!(variants.iter().any(matches), "kind {index}, {nodes} nodes");
             }
         }
-        for level in 2..FEATURE_LEVEL {
-            let starts_there = |variant: &Variant| {
-                variant.earlier_level == Some(level) && !variant.has_clock_faults
-            };
+        for level in 1..SERVING_LEVEL {
+            let starts_there = |variant: &Variant| variant.earlier_level == Some(level);
             assert!(variants.iter().any(starts_there), "level {level}");
         }
     }

@@ -22,6 +22,7 @@ use tokio::{
 };
 use trellis_checker::history::{FaultStage, NodeEvent, Record};
 use trellis_node::NodeSettings;
+use trellis_queue::SERVING_LEVEL;
 use trellis_types::Timestamp;
 
 use super::{
@@ -322,6 +323,13 @@ impl World {
                 let message = format!(
                     "{} accepts clients although it is a copy of {}",
                     host.name, status.name
+                );
+                self.violations.push(message);
+            }
+            if status.doors_open && status.feature_level < SERVING_LEVEL {
+                let message = format!(
+                    "{} accepts clients at feature level {}",
+                    host.name, status.feature_level
                 );
                 self.violations.push(message);
             }

@@ -33,8 +33,18 @@ fn a_snapshot_that_is_requested_during_another_is_written() {
 }
 
 #[test]
-fn an_upgrade_is_finished_at_a_node_that_has_just_restarted() {
-    scripted::an_upgrade_is_finished_at_a_node_that_has_just_restarted();
+fn a_new_cluster_serves_without_a_member_that_has_never_reported() {
+    scripted::a_new_cluster_serves_without_a_member_that_has_never_reported();
+}
+
+#[test]
+fn old_data_is_served_after_a_lost_member_is_removed() {
+    scripted::old_data_is_served_after_a_lost_member_is_removed();
+}
+
+#[test]
+fn the_level_does_not_rise_while_a_member_is_draining() {
+    scripted::the_level_does_not_rise_while_a_member_is_draining();
 }
 
 #[test]

@@ -40,14 +40,12 @@ impl Timers {
         }
     }
 
-    /// Returns the environment variables that give `binary` these timers. A release before 0.4.0
-    /// gets none, because it refuses to start with a setting that it does not know.
+    /// Returns the environment variables that give `binary` these timers. Only this build and the
+    /// previous release get any, because another binary may refuse a setting that it does not know.
     pub(super) fn variables(self, binary: &Path) -> Vec<(&'static str, String)> {
         let is_current = trellis_binary().is_ok_and(|current| current == binary);
-        let is_binary_of =
-            |release: &Release| binary.ends_with(Path::new(release.commit).join("trellis"));
-        let releases_with_timers = [Release::V0_4, Release::V0_5, Release::V0_6, Release::V0_7];
-        if !is_current && !releases_with_timers.iter().any(is_binary_of) {
+        let is_previous = binary.ends_with(Path::new(Release::PREVIOUS.commit).join("trellis"));
+        if !is_current && !is_previous {
             return Vec::new();
         }
         let slow_node = ("TRELLIS_SLOW_NODE_MS", self.slow_node_delay());

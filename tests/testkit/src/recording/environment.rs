@@ -36,6 +36,10 @@ pub trait Environment: Send + Sync + 'static {
     /// A client's end of a connection.
     type Stream: AsyncRead + AsyncWrite + Unpin + Send;
 
+    /// Whether all nodes are known to run this build. The workload can then check behavior that the
+    /// previous release lacks, and that no feature level announces.
+    const RUNS_ONLY_THIS_BUILD: bool = false;
+
     /// Connects to the beanstalkd port of the node with this index. The future may never complete,
     /// so the caller must apply a timeout.
     fn connect(&self, node: usize) -> ConnectFuture<Self::Stream>;

@@ -75,7 +75,6 @@ impl Recording {
         let apis = ApiConfig {
             addresses: Vec::new(),
             receiver: Ipv4Addr::LOCALHOST,
-            level: 0,
         };
         Self::start_managed(file, header, nodes, apis)
     }
@@ -91,7 +90,7 @@ impl Recording {
         if header.managed.is_some() && apis.addresses.is_empty() {
             return Err(io::Error::other("managed load needs an API address"));
         }
-        let managed = managed::Load::new(&header, apis.addresses.len(), apis.level);
+        let managed = managed::Load::new(&header, apis.addresses.len());
         let mut profile = Profile::named(&header.profile).map_err(io::Error::other)?;
         profile.probe_tubes.clone_from(&header.probe_tubes);
         let workload = Workload::new(header.seed, profile);

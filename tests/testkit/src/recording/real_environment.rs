@@ -29,8 +29,6 @@ pub struct ApiConfig {
     pub addresses: Vec<SocketAddr>,
     /// The local address at which nodes reach webhook receivers.
     pub receiver: Ipv4Addr,
-    /// The cluster's feature level.
-    pub level: u32,
 }
 
 impl ApiConfig {

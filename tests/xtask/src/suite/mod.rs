@@ -93,7 +93,9 @@ fn read_tiers(root: &Path) -> Result<Tiers> {
     let text = std::fs::read_to_string(root.join(TIERS_FILE)).context(TIERS_FILE)?;
     let mut tiers = Tiers::parse(&text).context(TIERS_FILE)?;
     let releases = std::fs::read_to_string(root.join(RELEASES_FILE)).context(RELEASES_FILE)?;
-    tiers.add_releases(&releases).context(RELEASES_FILE)?;
+    tiers
+        .add_previous_release(&releases)
+        .context(RELEASES_FILE)?;
     Ok(tiers)
 }
 

@@ -70,30 +70,27 @@ impl Tiers {
         Ok(tiers)
     }
 
-    /// Adds a group for each release in `table`, the text of `tests/releases.txt`. It has the
-    /// process tests in the modules named `release_COMMIT`. Only the last release is in the tier
-    /// `upgrade`, so that CI builds no other.
-    pub(super) fn add_releases(&mut self, table: &str) -> Result<()> {
-        let is_row = |line: &&str| line.starts_with(|first: char| first.is_ascii_digit());
-        for (age, row) in table.lines().rev().filter(is_row).enumerate() {
-            let commit = row.split_whitespace().nth(1);
-            let commit = commit.with_context(|| format!("'{row}' has no commit"))?;
-            let name = format!("release-{commit}");
-            let requirement = Requirement {
-                reason: format!(
-                    "need commit {commit}; in a shallow clone, run `git fetch --unshallow`"
-                ),
-                probe: format!("git cat-file -e {commit}^{{commit}}"),
-                setup: Some(format!("sh tests/scripts/old.sh {commit}")),
-            };
-            self.requirements.insert(name.clone(), requirement);
-            self.groups.push(Group {
-                tier: if age == 0 { "upgrade" } else { "nightly" }.to_owned(),
-                requires: vec![name],
-                tests: vec![format!("trellis-tests::e2e *::release_{commit}::")],
-                packages: Vec::new(),
-            });
-        }
+    /// Adds a group for the last release in `table`, the text of `tests/releases.txt`, to the tier
+    /// `upgrade`. It has the process tests in the modules named `release_COMMIT`.
+    pub(super) fn add_previous_release(&mut self, table: &str) -> Result<()> {
+        let row = table.lines().last().unwrap_or_default();
+        let commit = row.split_whitespace().nth(1);
+        let commit = commit.with_context(|| format!("'{row}' has no commit"))?;
+        let name = format!("release-{commit}");
+        let requirement = Requirement {
+            reason: format!(
+                "need commit {commit}; in a shallow clone, run `git fetch --unshallow`"
+            ),
+            probe: format!("git cat-file -e {commit}^{{commit}}"),
+            setup: Some(format!("sh tests/scripts/old.sh {commit}")),
+        };
+        self.requirements.insert(name.clone(), requirement);
+        self.groups.push(Group {
+            tier: "upgrade".to_owned(),
+            requires: vec![name],
+            tests: vec![format!("trellis-tests::e2e *::release_{commit}::")],
+            packages: Vec::new(),
+        });
         Ok(())
     }
 
@@ -294,18 +291,18 @@ mod tests {
     }
 
     #[test]
-    fn the_tests_of_the_last_release_are_in_upgrade_and_older_ones_in_nightly() {
+    fn the_tests_of_the_last_release_are_in_upgrade() {
         let mut tiers = tiers("");
         let table = "# version commit\n0.1.0  aaa  3  2\n0.2.0  bbb  4  3\n";
-        tiers.add_releases(table).expect("a valid table");
-        let names = ["a::release_aaa::runs", "a::b::release_bbb::runs", "a::put"];
+        tiers.add_previous_release(table).expect("a valid table");
+        let names = ["a::b::release_bbb::runs", "a::put"];
         let tests = names.map(|name| Test {
             binary: "trellis-tests::e2e".to_owned(),
             name: name.to_owned(),
         });
         let groups = tiers.assign(&tests, &[]).expect("no stale pattern");
         let assigned: Vec<_> = groups.iter().map(|group| tiers.tier_of(*group)).collect();
-        assert_eq!(assigned, ["nightly", "upgrade", "main"]);
+        assert_eq!(assigned, ["upgrade", "main"]);
         let setup = tiers.requirements["release-bbb"].setup.as_deref();
         assert_eq!(setup, Some("sh tests/scripts/old.sh bbb"));
         assert!(tiers.assign(&tests[1..], &[]).is_err());

@@ -12,6 +12,7 @@ mod finding;
 mod frontends;
 mod imports;
 mod layers;
+mod levels;
 mod names;
 mod procedures;
 mod proto;
@@ -28,10 +29,11 @@ pub(crate) use tree::{SourceFile, Tree};
 /// Checks all rules and prints the findings. Returns true if there are no errors.
 pub(crate) fn run(root: &Path) -> anyhow::Result<bool> {
     let tree = Tree::read(root)?;
-    let rules: [fn(&Tree) -> Vec<Finding>; 11] = [
+    let rules: [fn(&Tree) -> Vec<Finding>; 12] = [
         layers::check,
         cycles::check,
         frontends::check,
+        levels::check,
         names::check,
         words::check,
         sizes::check,

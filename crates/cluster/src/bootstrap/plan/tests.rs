@@ -30,6 +30,7 @@ fn empty_node(name: &str, cluster: Option<ClusterId>) -> HelloResponse {
     HelloResponse {
         from: config(name).id,
         name: name.into(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster,
         has_log: false,
         is_leader: false,

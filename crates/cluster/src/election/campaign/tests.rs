@@ -2,8 +2,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-/// Every fitness except `LegacyUnfit`, which only older releases report. A voter's past slowness
-/// and resignations affect elections only through its fitness, so tests need not simulate them.
+/// Every fitness. A voter's past slowness and resignations affect elections only through its
+/// fitness, so tests need not simulate them.
 const FITNESSES: [Fitness; 6] = [
     Fitness::Quarantined,
     Fitness::Resigned,
@@ -194,15 +194,6 @@ fn only_voters_campaign() {
         poll.decide(4, State::LeaderLeft, 0),
         Decision::WaitForCandidate(NodeId(3))
     );
-}
-
-#[test]
-fn the_leader_is_deposed_for_an_unfit_voter_of_an_earlier_release() {
-    let decide = |log| {
-        let poll = Poll::new(3, &[(Fitness::Fit, 5), (Fitness::LegacyUnfit, log)]);
-        poll.decide(1, State::LeaderLeft, 0)
-    };
-    assert_eq!([5, 6].map(decide), [Decision::Replace, Decision::Depose]);
 }
 
 #[test]

@@ -337,6 +337,12 @@ fn an_upgraded_cluster_keeps_its_level_and_a_new_one_starts_at_the_highest() {
         MembershipStep::RaiseLevel(3),
         "a new cluster"
     );
+    let one_unknown = at_level(0, 0).with_view(2, |member_view| member_view.level = None);
+    assert_eq!(
+        next_step(&one_unknown),
+        MembershipStep::RaiseLevel(SERVING_LEVEL),
+        "a new cluster does not wait for a member that has never reported"
+    );
 }
 
 #[test]

@@ -177,7 +177,8 @@ fn a_new_leader_continues_with_the_remaining_debt() {
     let mut fixture = Fixture::new(3);
     fixture.until_change(&["L", "."]);
     for verdict in fixture.verdicts.slow.values_mut() {
-        assert_eq!(verdict.debt.replace(SLOW_DEBT / 5), Some(SLOW_DEBT));
+        assert_eq!(verdict.debt, SLOW_DEBT);
+        verdict.debt = SLOW_DEBT / 5;
     }
     fixture.elect(3);
     assert_eq!(fixture.until_change(&[".", "."]), Some(3_100));

@@ -34,13 +34,11 @@ fn a_node_at_its_recorded_address_claims_its_id_at_once() {
 }
 
 #[test]
-fn another_process_of_any_version_keeps_the_id() {
-    for boot_id in [OTHER, BootId::UNKNOWN] {
-        let elsewhere = claim_after(&[("here", node(ME)), ("there", node(boot_id))], LONG);
-        assert_eq!(elsewhere, IdClaim::Taken("there".into()));
-        let here = claim_after(&[("here", node(boot_id))], LONG);
-        assert_eq!(here, IdClaim::Taken("here".into()));
-    }
+fn another_process_keeps_the_id() {
+    let elsewhere = claim_after(&[("here", node(ME)), ("there", node(OTHER))], LONG);
+    assert_eq!(elsewhere, IdClaim::Taken("there".into()));
+    let here = claim_after(&[("here", node(OTHER))], LONG);
+    assert_eq!(here, IdClaim::Taken("here".into()));
 }
 
 #[test]

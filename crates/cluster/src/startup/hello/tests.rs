@@ -50,6 +50,7 @@ fn response(from: u64) -> HelloResponse {
     HelloResponse {
         from: NodeId(from),
         name: format!("n{from}"),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster: Some(OURS),
         has_log: true,
         is_leader: false,
@@ -249,8 +250,42 @@ fn a_node_stops_if_one_peer_reports_its_removal() {
 }
 
 #[test]
+fn only_a_peer_before_the_previous_release_is_refused() {
+    let beside = |version: &str| {
+        let leader = HelloResponse {
+            is_leader: true,
+            ..response(2)
+        };
+        let follower = HelloResponse {
+            version: version.to_owned(),
+            ..response(3)
+        };
+        decide(&restarted(), [leader, follower])
+    };
+    for version in ["0.1.0", "0.7.0", "0.7.12"] {
+        let error = HelloError::OldPeer {
+            peer: "n3".to_owned(),
+            version: version.to_owned(),
+        };
+        assert_eq!(beside(version), HelloDecision::Stop(error));
+    }
+    let releases = include_str!("../../../../../tests/releases.txt");
+    let previous = releases
+        .lines()
+        .last()
+        .and_then(|row| row.split(' ').next());
+    for version in [previous.expect("a release"), "0.100.0", "1.0.0-rc.1"] {
+        assert!(
+            matches!(beside(version), HelloDecision::Participate(_)),
+            "{version}"
+        );
+    }
+}
+
+#[test]
 fn responses_from_another_cluster_are_ignored() {
     let outsider = HelloResponse {
+        version: "0.1.0".to_owned(),
         cluster: Some(ClusterId(8)),
         is_leader: true,
         removed: true,

@@ -26,13 +26,13 @@ use trellis_consensus::BodySource;
 use trellis_rpc::pb;
 use trellis_types::limits;
 
-use crate::{PinnedBody, SessionReply};
+use crate::{PinnedBody, Reservation, SessionReply};
 
 /// A body of up to this size is never withheld, because its pins would take as much memory.
 const ALWAYS_SENT_BYTES: u32 = 256;
 
-/// How long after an answered request the link's reservations are certain to exist. See
-/// `router::confirm`, which applies the same rule to replies.
+/// How long after an answered request a reservation is certain to outlast a broken link. It must be
+/// shorter than the grace period in `link::server`.
 const TRUSTED_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Receives a fetched body, or `None` if the other node cannot provide it.
@@ -41,11 +41,11 @@ type FetchWaiter = oneshot::Sender<Option<Bytes>>;
 /// The server end's count of the bodies that it has sent, and the bodies that it withholds.
 #[derive(Default)]
 pub(super) struct BodySender {
-    /// The limit on `sent_bytes`. An older release sets none, and cannot fetch bodies.
-    pub(super) limit: Option<u64>,
+    /// The limit on `sent_bytes`. The other end raises it as it frees bodies.
+    pub(super) limit: u64,
     sent_bytes: u64,
     last_id: u64,
-    withheld: HashMap<u64, PinnedBody>,
+    withheld: HashMap<u64, (PinnedBody, Option<Reservation>)>,
 }
 
 impl BodySender {
@@ -53,18 +53,22 @@ impl BodySender {
     pub(super) fn withhold(&mut self, replies: &mut [SessionReply]) -> Vec<pb::WithheldBody> {
         let mut withheld = Vec::new();
         for (index, reply) in (0_u32..).zip(replies) {
+            let reservation = match reply {
+                SessionReply::Reserved { reservation, .. } => Some(reservation.clone()),
+                _ => None,
+            };
             let Some(body) = body_mut(reply) else {
                 continue;
             };
             let length = body.bytes();
             let sent_bytes = self.sent_bytes + u64::from(length);
-            if length <= ALWAYS_SENT_BYTES || self.limit.is_none_or(|limit| sent_bytes <= limit) {
+            if length <= ALWAYS_SENT_BYTES || sent_bytes <= self.limit {
                 self.sent_bytes = sent_bytes;
                 continue;
             }
             self.last_id += 1;
             let body = std::mem::replace(body, PinnedBody::from_bytes(Bytes::new()));
-            self.withheld.insert(self.last_id, body);
+            self.withheld.insert(self.last_id, (body, reservation));
             withheld.push(pb::WithheldBody {
                 reply: index,
                 id: self.last_id,
@@ -78,23 +82,21 @@ impl BodySender {
         !self.withheld.is_empty()
     }
 
+    /// Returns `None` for a job whose reservation has ended. The other node then closes its
+    /// client's connection.
     pub(super) fn take(&mut self, id: u64) -> Option<PinnedBody> {
-        self.withheld.remove(&id)
+        let (body, reservation) = self.withheld.remove(&id)?;
+        if reservation.is_some_and(|reservation| reservation.has_ended()) {
+            return None;
+        }
+        Some(body)
     }
-}
-
-/// The limits on the bodies that one link has received and that wait for their clients.
-#[derive(Clone, Copy, Default)]
-pub(super) struct BodyLimits {
-    pub(super) window_bytes: u64,
-    /// An older release ignores the window. Beyond this limit, its replies to peeks are discarded.
-    pub(super) held_bytes_max: u64,
 }
 
 /// The client end's count of the bodies that it holds, and its fetches in progress.
 pub(super) struct BodyReceiver {
-    limits: BodyLimits,
-    held_bytes: AtomicU64,
+    /// The limit on the bodies that this link has received and that wait for their clients.
+    window_bytes: u64,
     freed_bytes: AtomicU64,
     requests: mpsc::UnboundedSender<pb::LinkRequest>,
     /// `None` once the link has closed.
@@ -103,12 +105,11 @@ pub(super) struct BodyReceiver {
 
 impl BodyReceiver {
     pub(super) fn new(
-        limits: BodyLimits,
+        window_bytes: u64,
         requests: mpsc::UnboundedSender<pb::LinkRequest>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            limits,
-            held_bytes: AtomicU64::new(0),
+            window_bytes,
             freed_bytes: AtomicU64::new(0),
             requests,
             fetches: Mutex::new(Some(HashMap::new())),
@@ -117,7 +118,7 @@ impl BodyReceiver {
 
     /// Returns the value for [`BodySender::limit`].
     pub(super) fn limit(&self) -> u64 {
-        self.freed_bytes.load(Ordering::Relaxed) + self.limits.window_bytes
+        self.freed_bytes.load(Ordering::Relaxed) + self.window_bytes
     }
 
     /// Whether any reply still refers to a body of this link.
@@ -149,7 +150,6 @@ impl BodyReceiver {
     }
 
     fn count_body(self: &Arc<Self>, reply: &mut SessionReply) {
-        let is_peek = matches!(reply, SessionReply::Found { .. });
         let Some(body) = body_mut(reply) else {
             return;
         };
@@ -157,19 +157,11 @@ impl BodyReceiver {
             return;
         };
         let length = body.bytes();
-        let held_bytes = self
-            .held_bytes
-            .fetch_add(u64::from(length), Ordering::Relaxed);
-        let is_excess = held_bytes > self.limits.held_bytes_max && length > ALWAYS_SENT_BYTES;
         let source = ReceivedBody {
             receiver: Arc::clone(self),
             content: detach(content),
-            is_excess,
         };
         *body = PinnedBody::from_source(length, source);
-        if is_excess && is_peek {
-            *reply = SessionReply::OutOfMemory;
-        }
     }
 
     pub(super) fn on_fetched(&self, fetched: pb::FetchedBody) {
@@ -211,8 +203,6 @@ impl BodyReceiver {
 struct ReceivedBody {
     receiver: Arc<BodyReceiver>,
     content: Bytes,
-    /// The link's limits do not cover this body, so the frontend must count it.
-    is_excess: bool,
 }
 
 impl BodySource for ReceivedBody {
@@ -221,7 +211,8 @@ impl BodySource for ReceivedBody {
     }
 
     fn holds_memory(&self) -> bool {
-        self.is_excess
+        // The window covers this body, so the frontend must not count it.
+        false
     }
 
     fn read(&self) -> io::Result<Bytes> {
@@ -232,7 +223,6 @@ impl BodySource for ReceivedBody {
 impl Drop for ReceivedBody {
     fn drop(&mut self) {
         let bytes = self.content.len() as u64;
-        self.receiver.held_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.receiver
             .freed_bytes
             .fetch_add(bytes, Ordering::Relaxed);
@@ -278,7 +268,7 @@ impl BodySource for RemoteBody {
                 sent_at = Instant::now();
                 receiver.fetch(id).await.map_err(io::Error::other)?;
             }
-            body.ok_or_else(|| io::Error::other("the other shard cannot read the body"))
+            body.ok_or_else(|| io::Error::other("the other shard cannot provide the body"))
         };
         Some(download.boxed())
     }
@@ -328,19 +318,15 @@ mod tests {
     impl Ends {
         fn new() -> Self {
             let (queue, requests) = mpsc::unbounded_channel();
-            let limits = BodyLimits {
-                window_bytes: 2_000,
-                held_bytes_max: 3_500,
-            };
             Self {
                 sender: BodySender::default(),
-                receiver: BodyReceiver::new(limits, queue),
+                receiver: BodyReceiver::new(2_000, queue),
                 requests,
             }
         }
 
-        /// Returns the body of a peek, or `None` if the peek was refused.
-        fn peek(&mut self) -> Option<PinnedBody> {
+        /// Returns the body of a peek.
+        fn peek(&mut self) -> PinnedBody {
             let body = PinnedBody::from_bytes(Bytes::from_static(BODY));
             let mut replies = [
                 SessionReply::Deleted,
@@ -352,13 +338,13 @@ mod tests {
             let withheld = self.sender.withhold(&mut replies);
             self.receiver.on_replies(&mut replies, &withheld);
             match replies {
-                [_, SessionReply::Found { body, .. }] => Some(body),
-                _ => None,
+                [_, SessionReply::Found { body, .. }] => body,
+                _ => panic!("the reply keeps its kind"),
             }
         }
 
         fn serve_requests(&mut self) {
-            self.sender.limit = Some(self.receiver.limit());
+            self.sender.limit = self.receiver.limit();
             while let Ok(request) = self.requests.try_recv() {
                 let pb::BodyRequest { id, is_wanted } = request.body.expect("a request for a body");
                 let body = self.sender.take(id).and_then(|body| body.in_memory());
@@ -373,7 +359,7 @@ mod tests {
     async fn bodies_beyond_the_window_stay_until_they_are_fetched_or_dropped() {
         let mut ends = Ends::new();
         ends.serve_requests();
-        let bodies = [(); 4].map(|()| ends.peek().expect("a body"));
+        let bodies = [(); 4].map(|()| ends.peek());
         assert_eq!(
             bodies.each_ref().map(PinnedBody::is_remote),
             [false, false, true, true]
@@ -387,16 +373,15 @@ mod tests {
         assert_eq!(fetched.in_memory(), Some(Bytes::from_static(BODY)));
         assert!(ends.sender.withheld.is_empty());
 
-        let bodies = [(); 2].map(|()| ends.peek().expect("a body"));
+        let bodies = [(); 2].map(|()| ends.peek());
         assert_eq!(bodies.each_ref().map(PinnedBody::is_remote), [false, true]);
     }
 
     #[tokio::test]
     async fn fetches_fail_when_the_link_closes() {
         let mut ends = Ends::new();
-        ends.sender.limit = Some(0);
-        let early = ends.peek().expect("a body").into_local();
-        let late = ends.peek().expect("a body");
+        let early = ends.peek().into_local();
+        let late = ends.peek();
         assert!(ends.receiver.is_in_use());
         ends.receiver.close();
         assert!(early.await.is_err());
@@ -408,10 +393,14 @@ mod tests {
     async fn a_late_reserved_body_is_delivered_only_if_the_link_still_answers() {
         for is_intact in [true, false] {
             let mut ends = Ends::new();
-            ends.sender.limit = Some(0);
             let body = PinnedBody::from_bytes(Bytes::from_static(BODY));
             let job = JobId(1);
-            let mut replies = [SessionReply::Reserved { job, body }];
+            let reservation = Reservation::default();
+            let mut replies = [SessionReply::Reserved {
+                job,
+                body,
+                reservation,
+            }];
             let withheld = ends.sender.withhold(&mut replies);
             ends.receiver.on_replies(&mut replies, &withheld);
             let [SessionReply::Reserved { body, .. }] = replies else {
@@ -431,12 +420,20 @@ mod tests {
     }
 
     #[test]
-    fn without_a_window_no_body_is_withheld_and_excess_peeks_are_refused() {
+    fn a_withheld_job_is_not_sent_after_its_reservation_has_ended() {
         let mut ends = Ends::new();
-        let bodies = [(); 4].map(|()| ends.peek().expect("a body"));
-        assert!(!bodies.iter().any(PinnedBody::is_remote));
-        assert!(ends.peek().is_none());
-        drop(bodies);
-        assert!(ends.peek().is_some());
+        let reservations = [Reservation::default(), Reservation::default()];
+        let mut replies = reservations
+            .clone()
+            .map(|reservation| SessionReply::Reserved {
+                job: JobId(1),
+                body: PinnedBody::from_bytes(Bytes::from_static(BODY)),
+                reservation,
+            });
+        let withheld = ends.sender.withhold(&mut replies);
+        reservations[0].end();
+        assert!(ends.sender.take(withheld[0].id).is_none());
+        assert!(ends.sender.take(withheld[1].id).is_some());
+        assert!(!ends.sender.is_withholding());
     }
 }

@@ -21,8 +21,7 @@ use trellis_rpc::{ChannelKind, pb};
 use trellis_types::GroupId;
 
 use super::{
-    bodies::BodyLimits,
-    codec, older_shard,
+    codec,
     pool::{Link, SessionCallbacks},
 };
 use crate::{
@@ -48,7 +47,6 @@ pub(crate) struct RemoteSession {
     disconnected: bool,
     /// The client's address, until it is sent with the first request.
     address: String,
-    has_sent: bool,
 }
 
 impl RemoteSession {
@@ -58,7 +56,6 @@ impl RemoteSession {
             id,
             disconnected: false,
             address: String::new(),
-            has_sent: false,
         }
     }
 
@@ -69,14 +66,6 @@ impl RemoteSession {
     }
 
     pub(crate) fn send(&mut self, request: GroupRequest) {
-        let is_first = !std::mem::replace(&mut self.has_sent, true);
-        if is_first
-            && let GroupRequest::Rights(client) = &request
-            && let Some(sessions) = &mut *self.link.sessions.lock()
-            && let Some(on_event) = sessions.by_id.get_mut(&self.id)
-        {
-            *on_event = older_shard::delay_refusal(on_event.clone(), client.clone());
-        }
         let request = Some(codec::encode_group_request(request));
         // If the link has closed, the session is about to receive its final event.
         let _ = self.link.requests.send(pb::LinkRequest {
@@ -115,7 +104,7 @@ pub(crate) fn open(
     let opened = group.and_then(|group| try_open(data_plane, group, &on_event));
     let mut session = opened.unwrap_or_else(|| {
         on_event(GroupEvent::Ended(GroupSessionEnd::Unreachable));
-        let (link, _) = Link::new(None, BodyLimits::default());
+        let (link, _) = Link::new(None, 0);
         RemoteSession::new(link, 0)
     });
     session.address = client
@@ -130,7 +119,7 @@ fn try_open(
     on_event: &EventCallback,
 ) -> Option<RemoteSession> {
     let peers = data_plane.0.peers()?;
-    let limits = body_limits(data_plane);
+    let window_bytes = body_window_bytes(data_plane);
     let mut pool = data_plane.0.sharding.links.0.lock();
     let address = data_plane
         .0
@@ -144,7 +133,7 @@ fn try_open(
         let link = link.clone();
         return Some(RemoteSession::new(link, session));
     }
-    let (link, queued) = Link::new(Some(SessionCallbacks::default()), limits);
+    let (link, queued) = Link::new(Some(SessionCallbacks::default()), window_bytes);
     let session = link.add_session(on_event)?;
     pool.insert(address.to_owned(), link.clone());
     let task = LinkTask {
@@ -157,16 +146,13 @@ fn try_open(
     Some(RemoteSession::new(link, session))
 }
 
-/// Returns the limits of a new link. The other groups get equal windows.
-fn body_limits(data_plane: &DataPlane) -> BodyLimits {
+/// Returns the window for the bodies of a new link. The other groups get equal windows.
+fn body_window_bytes(data_plane: &DataPlane) -> u64 {
     let settings = &data_plane.0.settings;
     let table = data_plane.0.sharding.table();
     let groups = table.map_or(0, |(_, table)| table.groups.len());
     let other_groups = groups.saturating_sub(1).max(1);
-    BodyLimits {
-        window_bytes: (settings.remote_body_bytes / other_groups) as u64,
-        held_bytes_max: settings.remote_reply_bytes_max as u64,
-    }
+    (settings.remote_body_bytes / other_groups) as u64
 }
 
 /// The task that drives a link's stream.

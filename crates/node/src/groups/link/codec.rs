@@ -2,7 +2,7 @@
 //! in its usual text form. Decoding returns `None` for a message that this version does not
 //! understand.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use trellis_api::permissions::Permissions;
@@ -12,9 +12,10 @@ use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{DecodeStep, Decoder, ProtocolError, client::encode_request};
 
 use crate::{
-    ClientRights, CloseReason, Counters, PinnedBody, RoutedRequest, ServerStats, SessionReply,
-    SessionRequest, TubeRefChange, TubeStats,
+    ClientRights, CloseReason, Counters, PinnedBody, Reservation, RoutedRequest, ServerStats,
+    SessionReply, SessionRequest, TubeRefChange, TubeStats,
     router::{GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability},
+    time,
 };
 
 /// The replies that carry no data. Their indexes are part of the wire format and must not change.
@@ -78,10 +79,12 @@ pub(super) fn encode_group_request(request: GroupRequest) -> pb::GroupRequest {
             number,
             tubes,
             long_poll,
+            reserved_job,
         } => Wire::Poll(group_request::Poll {
             number,
             tubes: tubes.iter().map(encode_tube).collect(),
             long_poll,
+            reserved_job: reserved_job.map(|job| job.0),
         }),
         GroupRequest::CancelPoll => Wire::CancelPoll(true),
         GroupRequest::EndWait => Wire::EndWait(true),
@@ -89,7 +92,7 @@ pub(super) fn encode_group_request(request: GroupRequest) -> pb::GroupRequest {
         GroupRequest::Rights(rights) => Wire::Rights(group_request::Rights {
             name: rights.name.clone(),
             origin: rights.origin.clone(),
-            // No beanstalkd command needs `convert`, and an older group would not parse it.
+            // No beanstalkd command needs `convert`.
             permissions: rights.permissions.split_convert().0.names(),
         }),
     };
@@ -135,6 +138,7 @@ pub(super) fn decode_group_request(request: pb::GroupRequest) -> Option<GroupReq
             number: poll.number,
             tubes: decode_tubes(&poll.tubes)?,
             long_poll: poll.long_poll,
+            reserved_job: poll.reserved_job.map(JobId),
         },
         Wire::CancelPoll(_) => GroupRequest::CancelPoll,
         Wire::EndWait(_) => GroupRequest::EndWait,
@@ -189,6 +193,7 @@ pub(super) fn encode_group_event(event: GroupEvent) -> pb::GroupEvent {
                 has_reservations: values.has_reservations,
                 deadline_soon: values.deadline_soon,
                 refuses_reserves: values.refuses_reserves,
+                has_lost_job: values.has_lost_job,
                 routing_version: values.version,
             })
         }
@@ -224,6 +229,7 @@ pub(super) fn decode_group_event(event: pb::GroupEvent) -> Option<GroupEvent> {
                 has_reservations: result.has_reservations,
                 deadline_soon: result.deadline_soon,
                 refuses_reserves: result.refuses_reserves,
+                has_lost_job: result.has_lost_job,
                 version: result.routing_version,
             };
             GroupEvent::PollResult(result.number, (!result.unconfirmed).then_some(availability))
@@ -266,7 +272,17 @@ fn encode_reply(reply: SessionReply) -> pb::SessionReply {
             tubes: vec![encode_tube(&tube)],
             ..code(USING)
         },
-        SessionReply::Reserved { job, body } => with_job(RESERVED, job, &body),
+        SessionReply::Reserved {
+            job,
+            body,
+            reservation,
+        } => {
+            let encoded = with_job(RESERVED, job, &body);
+            pb::SessionReply {
+                time_left_ms: reservation.time_left(time::now()).map(time::millis),
+                ..encoded
+            }
+        }
         SessionReply::Found { job, body } => with_job(FOUND, job, &body),
         SessionReply::Kicked(count) => pb::SessionReply {
             number: count.into(),
@@ -326,7 +342,16 @@ fn decode_reply(reply: pb::SessionReply) -> SessionReply {
             .first()
             .and_then(|raw| decode_tube(raw))
             .map(SessionReply::Using),
-        RESERVED => Some(SessionReply::Reserved { job, body }),
+        RESERVED => {
+            let left = reply.time_left_ms.map(Duration::from_millis);
+            let deadline = left.and_then(|left| time::now().checked_add(left));
+            let reservation = deadline.map(Reservation::until).unwrap_or_default();
+            Some(SessionReply::Reserved {
+                job,
+                body,
+                reservation,
+            })
+        }
         FOUND => Some(SessionReply::Found { job, body }),
         KICKED => u32::try_from(reply.number).ok().map(SessionReply::Kicked),
         TUBES => decode_tubes(&reply.tubes).map(SessionReply::Tubes),

@@ -13,7 +13,6 @@ mod codec;
 pub(super) mod forward;
 pub(crate) mod group_client;
 pub(crate) mod grpc;
-mod older_shard;
 pub(super) mod peer_api;
 pub(super) mod pool;
 mod server;

@@ -8,10 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use trellis_rpc::pb;
 
-use super::{
-    bodies::{BodyLimits, BodyReceiver},
-    codec,
-};
+use super::{bodies::BodyReceiver, codec};
 use crate::{
     CloseReason,
     router::{EventCallback, GroupEvent, GroupSessionEnd},
@@ -38,11 +35,11 @@ pub(super) struct SessionCallbacks {
 impl Link {
     pub(super) fn new(
         sessions: Option<SessionCallbacks>,
-        limits: BodyLimits,
+        window_bytes: u64,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<pb::LinkRequest>) {
         let (requests, queued) = mpsc::unbounded_channel();
         let sessions = Mutex::new(sessions);
-        let bodies = BodyReceiver::new(limits, requests.clone());
+        let bodies = BodyReceiver::new(window_bytes, requests.clone());
         let link = Self {
             requests,
             sessions,

@@ -43,7 +43,7 @@ enum Outbound {
     /// The ID of a session on this link, one of its events, and the lists in that event.
     Event(u64, GroupEvent, HeldLists),
     /// See [`BodySender::limit`].
-    BodyLimit(Option<u64>),
+    BodyLimit(u64),
     Body(pb::BodyRequest),
 }
 
@@ -54,7 +54,7 @@ struct ServedSessions {
     /// soon will be.
     by_id: HashMap<u64, Option<GroupSession>>,
     /// The latest [`Outbound::BodyLimit`].
-    body_limit: Option<u64>,
+    body_limit: u64,
 }
 
 /// Serves a node's sessions until either side ends the stream.
@@ -73,7 +73,7 @@ pub(crate) fn serve(
         data_plane: data_plane.clone(),
         events,
         by_id: HashMap::new(),
-        body_limit: None,
+        body_limit: 0,
     };
     tokio::spawn(async move {
         loop {
@@ -115,8 +115,8 @@ pub(crate) fn serve(
 
 impl ServedSessions {
     fn handle_batch(&mut self, batch: pb::LinkRequestBatch) {
-        if self.body_limit != batch.body_bytes_limit {
-            self.body_limit = batch.body_bytes_limit;
+        if self.body_limit != batch.body_bytes_limit() {
+            self.body_limit = batch.body_bytes_limit();
             let _ = self.events.send(Outbound::BodyLimit(self.body_limit));
         }
         let is_ready = self.data_plane.is_ready();
@@ -362,9 +362,9 @@ mod tests {
             let reserved = SessionReply::Reserved {
                 job: JobId(1),
                 body: PinnedBody::from_bytes(Bytes::from_static(&[7; 1_000])),
+                reservation: crate::Reservation::default(),
             };
             let replies = GroupEvent::Replies(vec![reserved], 0);
-            send(Outbound::BodyLimit(Some(0)));
             send(Outbound::Event(
                 1,
                 replies,

@@ -8,13 +8,12 @@ use std::{
     future::pending,
     net::IpAddr,
     sync::{Arc, Weak},
-    time::Duration,
 };
 
 use tokio::task::AbortHandle;
 use trellis_consensus::time;
 use trellis_queue::Machine;
-use trellis_types::{SessionId, Timestamp, TubeName};
+use trellis_types::{JobId, SessionId, Timestamp, TubeName};
 
 use crate::{
     CloseReason, DataPlane, OpenSessionError, ReplySink, Session, SessionReply,
@@ -23,10 +22,6 @@ use crate::{
     router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability},
     session::{Phase, SessionKind},
 };
-
-/// How long a draining node holds a long poll. It would otherwise respond at once, and a router of
-/// release 0.7.0 polls again without a pause.
-const DRAINING_POLL_DELAY: Duration = Duration::from_millis(250);
 
 pub(crate) struct GroupSession {
     session: Session,
@@ -91,6 +86,7 @@ impl GroupSession {
                 number,
                 tubes,
                 long_poll,
+                reserved_job,
             } => {
                 self.cancel_poll();
                 let Some(session) = self.session_id() else {
@@ -102,7 +98,8 @@ impl GroupSession {
                     .with_sessions(|table| table.record_poll(session.connection, &tubes, now));
                 let (data_plane, on_event) = (self.data_plane.clone(), self.on_event.clone());
                 let task = tokio::spawn(async move {
-                    let availability = poll(&data_plane, session, tubes, long_poll).await;
+                    let availability =
+                        poll(&data_plane, session, tubes, long_poll, reserved_job).await;
                     on_event(GroupEvent::PollResult(number, availability));
                 });
                 self.poll = Some(task.abort_handle());
@@ -140,12 +137,9 @@ async fn poll(
     session: SessionId,
     tubes: Vec<TubeName>,
     long_poll: bool,
+    reserved_job: Option<JobId>,
 ) -> Option<JobAvailability> {
     let timestamp = if long_poll {
-        let is_draining = data_plane.0.is_draining();
-        if is_draining {
-            tokio::time::sleep(DRAINING_POLL_DELAY).await;
-        }
         let notifier = &data_plane.0.sharding.notifier;
         tokio::select! {
             biased;
@@ -164,8 +158,16 @@ async fn poll(
         timestamp
     };
     let is_draining = data_plane.0.is_draining();
-    data_plane
-        .with_machine(|machine| availability(machine, session, &tubes, timestamp, is_draining))
+    data_plane.with_machine(|machine| {
+        availability(
+            machine,
+            session,
+            &tubes,
+            reserved_job,
+            timestamp,
+            is_draining,
+        )
+    })
 }
 
 /// Resolves if this node drains while the session has a reservation. The drain closes any other
@@ -182,6 +184,7 @@ pub(crate) fn availability(
     machine: &Machine,
     session: SessionId,
     tubes: &[TubeName],
+    reserved_job: Option<JobId>,
     timestamp: Timestamp,
     is_draining: bool,
 ) -> JobAvailability {
@@ -193,6 +196,10 @@ pub(crate) fn availability(
     } else {
         machine.best_ready(tubes)
     };
+    let is_held = |job| {
+        machine.deadline(job).is_some_and(|deadline| now < deadline)
+            && machine.job(job, now).and_then(|view| view.holder) == Some(session)
+    };
     JobAvailability {
         ready: best.map(|(priority, created)| (priority, now.0.saturating_sub(created.0))),
         has_reservations,
@@ -200,6 +207,7 @@ pub(crate) fn availability(
             .deadline_soon_at(session)
             .is_some_and(|timestamp| timestamp <= now),
         refuses_reserves,
+        has_lost_job: reserved_job.is_some_and(|job| !is_held(job)),
         version: machine.routing_version(),
     }
 }

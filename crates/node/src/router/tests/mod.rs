@@ -45,8 +45,6 @@ struct ShardedFixture {
     remote_is_unreachable: bool,
     /// The remote group's node is draining. Another one replaces it once it has no session.
     relay_is_draining: bool,
-    /// The remote group's polls ignore its drain, as in release 0.7.0.
-    relay_is_old: bool,
     /// While this is set, the remote group's polls report a job that does not exist.
     remote_offers_phantom: bool,
     /// The number of requests and polls that the remote group has received.
@@ -72,8 +70,8 @@ struct TestClient {
 struct TestSession {
     id: ConnectionId,
     events: Arc<Mutex<Vec<GroupEvent>>>,
-    /// The number and tubes of the pending poll, and whether it is a long poll.
-    poll: Option<(u64, Vec<TubeName>, bool)>,
+    /// The number and tubes of the pending poll, whether it is a long poll, and its job.
+    poll: Option<(u64, Vec<TubeName>, bool, Option<JobId>)>,
 }
 
 struct EventSink(Arc<Mutex<Vec<GroupEvent>>>);
@@ -123,7 +121,6 @@ impl ShardedFixture {
             remote_is_stalled: false,
             remote_is_unreachable: false,
             relay_is_draining: false,
-            relay_is_old: false,
             remote_offers_phantom: false,
             remote_messages: 0,
         };
@@ -223,7 +220,7 @@ impl ShardedFixture {
         }
         let relay = self.groups.get_mut(&REMOTE).expect("a group");
         for id in relay.table.session_ids() {
-            let has_jobs = job_availability(relay, id, &[], true).has_reservations;
+            let has_jobs = job_availability(relay, id, &[], None, true).has_reservations;
             relay.table.advance_drain(id, has_jobs, relay.now);
         }
         if relay.table.session_ids().is_empty() {
@@ -344,7 +341,8 @@ impl ShardedFixture {
                             number,
                             tubes,
                             long_poll,
-                        } => session.poll = Some((number, tubes, long_poll)),
+                            reserved_job,
+                        } => session.poll = Some((number, tubes, long_poll, reserved_job)),
                         GroupRequest::CancelPoll => session.poll = None,
                         GroupRequest::EndWait => group_fixture.table.cancel_wait(session.id, now),
                         GroupRequest::HalfClose => group_fixture.table.on_hang_up(session.id, now),
@@ -395,9 +393,10 @@ impl ShardedFixture {
                 events.push((*group, event));
             }
             let is_open = group_fixture.table.session_ids().contains(&session.id);
-            if is_open && let Some((number, tubes, long_poll)) = &session.poll {
-                let is_draining = *group == REMOTE && self.relay_is_draining && !self.relay_is_old;
-                let mut result = job_availability(group_fixture, session.id, tubes, is_draining);
+            if is_open && let Some((number, tubes, long_poll, job)) = &session.poll {
+                let is_draining = *group == REMOTE && self.relay_is_draining;
+                let mut result =
+                    job_availability(group_fixture, session.id, tubes, *job, is_draining);
                 if *group == REMOTE && self.remote_offers_phantom {
                     result.ready = Some((Priority(0), u64::MAX));
                 }
@@ -439,6 +438,7 @@ fn job_availability(
     group_fixture: &SessionFixture,
     id: ConnectionId,
     tubes: &[TubeName],
+    reserved_job: Option<JobId>,
     is_draining: bool,
 ) -> JobAvailability {
     let Phase::Open(incarnation) = group_fixture.table.phase() else {
@@ -449,7 +449,14 @@ fn job_availability(
         connection: id,
     };
     let now = Timestamp(group_fixture.cluster_time_ms);
-    availability(&group_fixture.machine, session, tubes, now, is_draining)
+    availability(
+        &group_fixture.machine,
+        session,
+        tubes,
+        reserved_job,
+        now,
+        is_draining,
+    )
 }
 
 /// Returns the seeds up to `last`, or up to the variable `LAST_SEED`, or only the one in `SEED`.

@@ -79,8 +79,7 @@ struct Scenario {
 impl Scenario {
     fn new(seed: u64) -> Self {
         let mut fixture = ShardedFixture::new();
-        let mut random = StdRng::seed_from_u64(seed);
-        fixture.relay_is_old = random.random_ratio(1, 4);
+        let random = StdRng::seed_from_u64(seed);
         let owners = TUBES.map(|name| {
             (
                 name,
@@ -371,7 +370,6 @@ impl Scenario {
         if let Some(fault) = fault
             && self.fixture.relay_is_draining
             && self.is_refused()
-            && !self.fixture.relay_is_old
         {
             let waited = now - fault.start.max(self.first_since);
             assert!(waited <= DRAIN_REPLY_MAX, "{command:?} holds up a drain");

@@ -100,7 +100,7 @@ fn a_put_that_waited_behind_a_reserve_is_retried_in_the_new_group() {
 #[test]
 fn a_job_does_not_wait_behind_a_repeated_reserve() {
     // The router confirms a job from another group before it delivers it, but only if the reserve
-    // is older than `TRUSTED_AGE_MAX` (2 s). The two waits cover both cases.
+    // is older than `TRUSTED_AGE_MAX` (1 s). The two waits cover both cases.
     for waited_ms in [0, 60_000] {
         let (mut fixture, producer, worker) = worker_without_access_to_jobs(1);
         fixture.send(worker, [Request::Reserve, RESERVE_FOR_5_S]);
@@ -189,4 +189,33 @@ fn the_job_of_a_repeated_poll_does_not_confirm_the_lost_job_of_a_later_one() {
     fixture.remote_is_stalled = false;
     fixture.pass(100);
     assert_eq!(fixture.take_replies(worker), [&reserved(1), "TimedOut"]);
+}
+
+#[test]
+fn another_reservation_does_not_confirm_a_lost_job() {
+    let short_put = || Request::Put {
+        priority: Priority(0),
+        delay: trellis_types::Seconds(0),
+        ttr: trellis_types::Seconds(1),
+        body: "x".into(),
+    };
+    for (is_deleted, expected) in [(true, "TimedOut".to_owned()), (false, reserved(2))] {
+        let (mut fixture, producer, worker) = worker_without_access_to_jobs(1);
+        fixture.set_rights(worker, &["consume"]);
+        fixture.send(worker, [POLL]);
+        assert_eq!(fixture.take_replies(worker), [reserved(1)]);
+        fixture.send(producer, [short_put()]);
+        fixture.remote_is_stalled = true;
+        fixture.send(worker, [POLL]);
+        fixture.freeze(worker, false);
+        fixture.remote_is_stalled = false;
+        fixture.advance(1_500);
+        if is_deleted {
+            fixture.send(producer, [Request::Delete(remote_job(2))]);
+        }
+        fixture.unfreeze(worker);
+        fixture.pass(100);
+        assert_eq!(fixture.take_replies(worker), [expected]);
+        assert_eq!(fixture.jobs(), (0, 2 - u64::from(is_deleted)));
+    }
 }

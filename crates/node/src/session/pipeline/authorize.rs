@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trellis_api::tokens::Access;
-use trellis_queue::{Command, Feature};
+use trellis_queue::Command;
 use trellis_types::{JobId, ResumeRefusal, TubeName};
 use trellis_wire::beanstalk::{ProtocolError, Request};
 
@@ -57,7 +57,6 @@ impl SessionState {
         rights: &Arc<ClientRights>,
         context: &DriveContext<'_>,
     ) -> Verdict {
-        let outbound = &*context.outbound;
         let check = |check| match index {
             0 => Verdict::Check(ReadQuery::Rights(check)),
             _ => Verdict::Wait,
@@ -67,13 +66,13 @@ impl SessionState {
             return refused();
         };
         match need {
-            Need::Share(tube) if self.counts_against_share(tube, outbound) => {
+            Need::Share(tube) if self.counts_against_share(tube, context.outbound) => {
                 check(RightsCheck::Share(tube.clone(), rights.clone()))
             }
             Need::Nothing | Need::Share(_) => Verdict::Allowed,
             Need::AnyRight if rights.has_any() => Verdict::Allowed,
             Need::AnyRight => {
-                self.report_refusal(KEEP_TUBE, &self.used, outbound, context.metrics);
+                self.report_refusal(KEEP_TUBE, &self.used, context.metrics);
                 match self.slots[index].request {
                     // The only command that gets here is a proxy's request to resume a session.
                     // `Expired` makes the proxy close its client's connection without retrying.
@@ -83,25 +82,19 @@ impl SessionState {
                     _ => refused(),
                 }
             }
-            Need::Tube(needed, tube) if self.may(needed, tube.as_str(), outbound) => {
-                Verdict::Allowed
-            }
+            Need::Tube(needed, tube) if self.may(needed, tube.as_str()) => Verdict::Allowed,
             Need::Tube(needed, tube) => {
-                self.report_refusal(needed, tube, outbound, context.metrics);
+                self.report_refusal(needed, tube, context.metrics);
                 refused()
             }
-            Need::Watched(tubes)
-                if tubes
-                    .iter()
-                    .any(|tube| self.may(CONSUME, tube.as_str(), outbound)) =>
-            {
+            Need::Watched(tubes) if tubes.iter().any(|tube| self.may(CONSUME, tube.as_str())) => {
                 Verdict::Allowed
             }
             Need::Watched(tubes) => {
                 // Report the last watched tube. The first is often `default`, which the client did
                 // not ask to watch.
                 if let Some(tube) = tubes.last().filter(|_| index == 0) {
-                    self.report_refusal(CONSUME, tube, outbound, context.metrics);
+                    self.report_refusal(CONSUME, tube, context.metrics);
                 }
                 check(RightsCheck::RefusedReserve)
             }
@@ -116,33 +109,28 @@ impl SessionState {
     }
 
     /// Returns whether the client is permitted to run its oldest unanswered request on `job`.
-    pub(crate) fn authorize_job(
-        &self,
-        job: &JobLocation,
-        outbound: &Outbound,
-        metrics: &NodeMetrics,
-    ) -> bool {
+    pub(crate) fn authorize_job(&self, job: &JobLocation, metrics: &NodeMetrics) -> bool {
         let needed = match self.need(0) {
             Some(Need::JobUnlessHeld(..)) if job.is_held => return true,
             Some(Need::Job(needed, _) | Need::JobUnlessHeld(needed, _)) => needed,
             _ => return false,
         };
-        let is_allowed = self.may(needed, job.tube.as_str(), outbound);
+        let is_allowed = self.may(needed, job.tube.as_str());
         if !is_allowed {
-            self.report_refusal(needed, &job.tube, outbound, metrics);
+            self.report_refusal(needed, &job.tube, metrics);
         }
         is_allowed
     }
 
     /// Returns whether the client may know that `job` exists.
-    pub(crate) fn sees_job(&self, job: &JobLocation, outbound: &Outbound) -> bool {
-        job.is_held || self.may(SEE_TUBE, job.tube.as_str(), outbound)
+    pub(crate) fn sees_job(&self, job: &JobLocation) -> bool {
+        job.is_held || self.may(SEE_TUBE, job.tube.as_str())
     }
 
     /// Returns whether the refusal of the first request should be delayed, which is the case for a
     /// `delete` of a job that the client may read. Libraries clear a tube by repeating `peek-ready`
     /// and `delete`, so an immediate refusal would cause a busy loop.
-    pub(crate) fn delays_refusal(&self, job: &JobLocation, outbound: &Outbound) -> bool {
+    pub(crate) fn delays_refusal(&self, job: &JobLocation) -> bool {
         // Delay the refusal only if no other request is pending. A client in a busy loop sends one
         // request at a time, and delays of pipelined requests would add up.
         self.slots.len() == 1
@@ -150,7 +138,7 @@ impl SessionState {
                 self.slots[0].request.as_beanstalk(),
                 Some(Request::Delete(_))
             )
-            && self.may(&[Access::Read], job.tube.as_str(), outbound)
+            && self.may(&[Access::Read], job.tube.as_str())
     }
 
     /// Queues the oldest unanswered request to be started again, now that it has passed its
@@ -162,21 +150,17 @@ impl SessionState {
 
     /// Removes the tubes on which the client has no permission from the reply to `list-tubes`.
     /// `default` remains, as in beanstalkd, because YAML parsers read an empty list as null.
-    pub(crate) fn hide_foreign_tubes(&self, reply: &mut SessionReply, outbound: &Outbound) {
+    pub(crate) fn hide_foreign_tubes(&self, reply: &mut SessionReply) {
         if let (Some(_), SessionReply::Tubes(tubes)) = (&self.rights, reply) {
-            tubes.retain(|tube| tube.is_default() || self.may(SEE_TUBE, tube.as_str(), outbound));
+            tubes.retain(|tube| tube.is_default() || self.may(SEE_TUBE, tube.as_str()));
         }
     }
 
     /// Returns whether the client has one of the `needed` permissions on `tube`.
-    ///
-    /// Until the cluster's feature level includes [`Feature::ClientRights`], a restricted client
-    /// has no permissions. Otherwise access control would seem to work while a member of an older
-    /// release still let every client in.
-    pub(super) fn may(&self, needed: AnyOf, tube: &str, outbound: &Outbound) -> bool {
+    pub(super) fn may(&self, needed: AnyOf, tube: &str) -> bool {
         self.rights
             .as_ref()
-            .is_none_or(|rights| outbound.has(Feature::ClientRights) && rights.allows(needed, tube))
+            .is_none_or(|rights| rights.allows(needed, tube))
     }
 
     /// Returns what the client needs for the request at `index`, or `None` if a restricted client
@@ -213,25 +197,13 @@ impl SessionState {
 
     fn counts_against_share(&self, tube: &TubeName, outbound: &Outbound) -> bool {
         !outbound.tubes.is_confirmed(tube)
-            && self.may(KEEP_TUBE, tube.as_str(), outbound)
-            && !self.may(KEEP_TUBE, "*", outbound)
+            && self.may(KEEP_TUBE, tube.as_str())
+            && !self.may(KEEP_TUBE, "*")
     }
 
-    fn report_refusal(
-        &self,
-        needed: AnyOf,
-        tube: &TubeName,
-        outbound: &Outbound,
-        metrics: &NodeMetrics,
-    ) {
+    fn report_refusal(&self, needed: AnyOf, tube: &TubeName, metrics: &NodeMetrics) {
         if let Some(rights) = &self.rights {
-            refusals::report(
-                metrics,
-                rights,
-                needed[0],
-                tube.as_str(),
-                outbound.has(Feature::ClientRights),
-            );
+            refusals::report(metrics, rights, needed[0], tube.as_str());
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Commands for jobs that this session has not reserved (ADR 0021).
 //!
 //! A `delete`, `release`, `bury`, `touch` or `reserve-job` of such a job may come from a worker
-//! that has reconnected. From feature level 4 it is therefore submitted as a [`Command::Claim`],
-//! which can take over the worker's earlier reservation. If a session of another node has the job,
-//! the claim waits until that session is known to exist or to be gone. In the latter case it is
-//! submitted again. Later commands must not overtake it, so they either join the same batch, where
-//! the state machine skips them, or stay queued.
+//! that has reconnected. It is therefore submitted as a [`Command::Claim`], which can take over the
+//! worker's earlier reservation. If a session of another node has the job, the claim waits until
+//! that session is known to exist or to be gone. In the latter case it is submitted again. Later
+//! commands must not overtake it, so they either join the same batch, where the state machine skips
+//! them, or stay queued.
 
-use trellis_queue::{Command, Feature};
+use trellis_queue::Command;
 use trellis_types::{JobId, SessionId};
 use trellis_wire::beanstalk::Request;
 
@@ -21,10 +21,9 @@ const TRACKED_JOBS_MAX: usize = 1_024;
 
 impl SessionState {
     /// Returns whether a command must be submitted as a claim.
-    pub(super) fn needs_claim(&self, command: &Command, outbound: &Outbound) -> bool {
+    pub(super) fn needs_claim(&self, command: &Command) -> bool {
         let job = command.properties().claimed_job;
-        outbound.has(Feature::OrphanedReservations)
-            && job.is_some_and(|job| !self.reserved_jobs.contains(&job))
+        job.is_some_and(|job| !self.reserved_jobs.contains(&job))
     }
 
     /// Requeues a claim and the requests after it, because `holder` has the job. The claim then
@@ -85,6 +84,17 @@ impl SessionState {
             (_, SessionReply::Pulled(_)) => self.has_untracked_jobs = true,
             _ => {}
         }
+    }
+
+    /// Returns whether an unanswered request of the client ends its reservation of `job`.
+    pub(crate) fn is_giving_up(&self, job: JobId) -> bool {
+        self.slots.iter().any(|slot| {
+            matches!(
+                slot.request.as_beanstalk(),
+                Some(Request::Delete(id) | Request::Release { job: id, .. } | Request::Bury { job: id, .. })
+                    if *id == job
+            )
+        })
     }
 
     /// Returns whether the session may have a reservation, according to its replies.

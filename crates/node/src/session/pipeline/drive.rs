@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use trellis_queue::{
-    BatchItem, Command, Feature,
+    BatchItem, Command,
     managed::{ManagedReply, PullCommand, QueueError},
 };
 use trellis_types::{Seconds, TubeName, limits};
@@ -184,7 +184,7 @@ impl SessionState {
                 tube,
                 lasting: false,
                 ..
-            }) if context.outbound.has(Feature::DeferredCleanup) => {
+            }) => {
                 if index > 0 {
                     return false;
                 }
@@ -208,7 +208,7 @@ impl SessionState {
                     self.slots[index].may_block = true;
                 }
                 self.kick_inflight = matches!(command, Command::KickChunk { .. });
-                let is_claim = self.needs_claim(&command, context.outbound);
+                let is_claim = self.needs_claim(&command);
                 self.slots[index].is_claim = is_claim;
                 self.inflight_claims += usize::from(is_claim);
                 self.is_replicated |=
@@ -305,15 +305,11 @@ impl SessionState {
             .push(&item, pending, Some(waiting_since), bytes)
     }
 
-    /// Submits the worker's protocol and address, once per session, if the feature level supports
-    /// that.
+    /// Submits the worker's protocol and address, once per session.
     fn identify(&mut self, outbound: &mut Outbound) {
         // While `blocking_batch` is set, an extra item could push the request itself into the next
         // batch.
-        if self.identified
-            || !outbound.has(Feature::WorkerIdentity)
-            || self.blocking_batch.is_some()
-        {
+        if self.identified || self.blocking_batch.is_some() {
             return;
         }
         self.identified = true;

@@ -181,6 +181,7 @@ fn clone_reply(reply: &SessionReply) -> SessionReply {
         SessionReply::Reserved { job, .. } => SessionReply::Reserved {
             job: *job,
             body: body(),
+            reservation: crate::Reservation::default(),
         },
         SessionReply::Found { job, .. } => SessionReply::Found {
             job: *job,

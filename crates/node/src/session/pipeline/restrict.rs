@@ -73,7 +73,7 @@ impl SessionState {
         kind: TubeRefKind,
         outbound: &mut Outbound,
     ) {
-        if self.admit_tube_ref(tube, kind, outbound) {
+        if self.admit_tube_ref(tube, kind) {
             outbound.tubes.add(tube, kind);
         }
     }
@@ -84,7 +84,7 @@ impl SessionState {
         kind: TubeRefKind,
         outbound: &mut Outbound,
     ) {
-        if self.admit_tube_ref(tube, kind, outbound) {
+        if self.admit_tube_ref(tube, kind) {
             outbound.restore_tube_ref(tube, kind);
         }
     }
@@ -107,8 +107,8 @@ impl SessionState {
         true
     }
 
-    fn admit_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind, outbound: &Outbound) -> bool {
-        let is_allowed = self.may(KEEP_TUBE, tube.as_str(), outbound);
+    fn admit_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind) -> bool {
+        let is_allowed = self.may(KEEP_TUBE, tube.as_str());
         if is_allowed && self.lists_tube_refs() {
             self.listed_tube_refs.push((tube.clone(), kind));
         }

@@ -1,10 +1,10 @@
 //! Handles reservations that a session's client has not received (ADR 0008).
 //!
-//! From feature level 2, a reply that delivers a job is withheld while the node's delivery lease
-//! does not cover it, and a job that a blocked reserve gets after its client hung up is not
-//! reported at all. If the leader revokes a withheld reservation, the reserve is submitted again,
-//! or the session is closed if it has started other requests. When the session ends, the state
-//! machine releases the unreported jobs without counting a delivery.
+//! A reply that delivers a job is withheld while the node's delivery lease does not cover it, and a
+//! job that a blocked reserve gets after its client hung up is not reported at all. If the leader
+//! revokes a withheld reservation, the reserve is submitted again, or the session is closed if it
+//! has started other requests. When the session ends, the state machine releases the unreported
+//! jobs without counting a delivery.
 
 use std::time::Instant;
 

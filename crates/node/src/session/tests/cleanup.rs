@@ -1,4 +1,4 @@
-//! Tests of idle tube references and deferred closes, which exist from feature level 4.
+//! Tests of idle tube references and deferred closes.
 
 use trellis_queue::Setting;
 
@@ -59,13 +59,6 @@ fn an_idle_reference_is_cleared_after_its_timeout() {
     fixture.wait(1);
     assert!(!fixture.has_tube("mail"));
     assert_eq!(fixture.table.outbound.tubes.idle().count(), 0);
-}
-
-#[test]
-fn below_level_4_a_reference_is_cleared_at_once() {
-    let mut fixture = SessionFixture::at_level(3);
-    fixture.visit([Request::Use(tube("mail"))]);
-    assert!(!fixture.has_tube("mail"));
 }
 
 #[test]

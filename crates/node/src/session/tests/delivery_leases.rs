@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use trellis_queue::{
-    Batch, BatchItem, Command, EntryContent, FEATURE_LEVEL, LeaderCommand,
+    Batch, BatchItem, Command, EntryContent, LeaderCommand,
     managed::{IdempotencyKey, Policy, PullCommand, SetQueue},
 };
 use trellis_types::{
@@ -72,7 +72,7 @@ impl SessionFixture {
 
 #[test]
 fn a_reservation_is_withheld_until_the_delivery_lease_covers_it() {
-    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let mut fixture = SessionFixture::without_lease();
     let (ann, bob) = (fixture.connect(), fixture.connect());
     fixture.renew_lease();
     fixture.send(&ann, [RESERVE]);
@@ -95,7 +95,7 @@ fn a_reservation_is_withheld_until_the_delivery_lease_covers_it() {
 
 #[test]
 fn a_revoked_reserve_is_resubmitted_with_its_remaining_timeout() {
-    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let mut fixture = SessionFixture::without_lease();
     let (ann, bob) = (fixture.connect(), fixture.connect());
     let reserve_with_timeout = |seconds| Request::ReserveWithTimeout(Seconds(seconds));
     fixture.renew_lease();
@@ -138,6 +138,20 @@ fn a_reservation_that_has_ended_on_the_way_is_not_reported() {
 }
 
 #[test]
+fn a_worker_that_has_another_job_gets_no_ended_reservation_either() {
+    let mut fixture = SessionFixture::new();
+    let (worker, producer) = (fixture.connect(), fixture.connect());
+    fixture.send(&worker, [put("x"), RESERVE, RESERVE]);
+    fixture.commit_all();
+    assert_eq!(worker.take_replies(), ["inserted 1", "reserved 1"]);
+    let leader_time = Timestamp(fixture.cluster_time_ms + 61_000);
+    fixture.table.on_behind(fixture.now, leader_time);
+    fixture.send(&producer, [put("y")]);
+    fixture.commit_all();
+    assert_eq!(worker.take_replies(), ["closed: Fenced"]);
+}
+
+#[test]
 fn a_worker_with_a_job_waits_for_a_node_that_is_behind() {
     let mut fixture = SessionFixture::new();
     let (worker, producer) = (fixture.connect(), fixture.connect());
@@ -165,7 +179,7 @@ fn a_worker_with_a_job_waits_for_a_node_that_is_behind() {
 /// The commands after the reserve may have run, so the reserve cannot be repeated in order.
 #[test]
 fn revoking_a_pipelined_reserve_closes_the_session() {
-    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let mut fixture = SessionFixture::without_lease();
     let ann = fixture.connect();
     fixture.send(&ann, [put("x"), POLL, put("y")]);
     fixture.commit_all();
@@ -181,7 +195,7 @@ fn revoking_a_pipelined_reserve_closes_the_session() {
 
 #[test]
 fn a_waiting_claim_is_submitted_again_after_a_repeated_reserve() {
-    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let mut fixture = SessionFixture::without_lease();
     let producer = fixture.connect();
     fixture.send(&producer, [put("x"), put("y")]);
     fixture.commit_all();
@@ -206,7 +220,7 @@ fn a_waiting_claim_is_submitted_again_after_a_repeated_reserve() {
 
 #[test]
 fn a_job_assigned_to_a_disconnected_worker_uses_no_attempt() {
-    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let mut fixture = SessionFixture::without_lease();
     fixture.renew_lease();
     let endings: [fn(&mut SessionFixture, &Client); 2] =
         [SessionFixture::disconnect, SessionFixture::half_close];
@@ -231,7 +245,7 @@ fn a_job_assigned_to_a_disconnected_worker_uses_no_attempt() {
 /// A client that polls any node after the connection has closed must find the released jobs.
 #[test]
 fn quit_closes_the_connection_after_its_jobs_are_released() {
-    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let mut fixture = SessionFixture::without_lease();
     fixture.renew_lease();
     let (ann, bob) = (fixture.connect(), fixture.connect());
     fixture.send(&ann, [put("x"), POLL]);
@@ -254,7 +268,7 @@ fn quit_closes_the_connection_after_its_jobs_are_released() {
 
 #[test]
 fn quit_waits_no_longer_than_the_commit_timeout() {
-    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let mut fixture = SessionFixture::without_lease();
     fixture.renew_lease();
     let ann = fixture.connect();
     fixture.send(&ann, [put("x"), POLL]);
@@ -268,7 +282,7 @@ fn quit_waits_no_longer_than_the_commit_timeout() {
 /// Webhooks and WebSocket workers receive messages through pulls like this one.
 #[test]
 fn pulled_messages_are_withheld_and_revoked_like_jobs() {
-    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let mut fixture = SessionFixture::without_lease();
     let (ann, bob) = (fixture.connect(), fixture.connect());
     let set = SetQueue {
         tube: TubeName::default_tube(),
@@ -336,7 +350,7 @@ const KEY: IdempotencyKey = IdempotencyKey {
 
 /// Creates a queue with one message, and a pull that the leader has received but not committed.
 fn pull_in_flight(lease: bool, has_key: bool) -> (SessionFixture, Client) {
-    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let mut fixture = SessionFixture::without_lease();
     let client = fixture.connect_as(SessionKind::Api);
     let queue = Command::SetQueue(Box::new(SetQueue {
         tube: TubeName::default_tube(),

@@ -143,7 +143,7 @@ fn a_large_kick_is_throttled_while_other_clients_are_active() {
 /// A repeated reserve would run after part of the kick, and could get one of its jobs.
 #[test]
 fn revoking_a_reserve_between_the_chunks_of_a_later_kick_closes_the_session() {
-    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let mut fixture = SessionFixture::without_lease();
     put_delayed_jobs(&mut fixture, 2 * limits::KICK_CHUNK_JOBS);
     let ann = fixture.connect();
     fixture.send(&ann, [put("x"), POLL, Request::Kick { bound: 9_999 }]);
@@ -166,7 +166,7 @@ fn revoking_a_reserve_between_the_chunks_of_a_later_kick_closes_the_session() {
 
 #[test]
 fn a_kick_that_has_moved_no_job_starts_again_after_a_repeated_reserve() {
-    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
+    let mut fixture = SessionFixture::without_lease();
     put_delayed_jobs(&mut fixture, 3);
     let ann = fixture.connect();
     fixture.send(&ann, [put("x"), RESERVE, Request::Kick { bound: 9_999 }]);

@@ -10,6 +10,7 @@ mod random;
 mod restricted;
 mod sessions;
 mod tube_refs;
+mod unsent_jobs;
 mod without_a_majority;
 
 use std::{
@@ -122,16 +123,12 @@ impl SessionFixture {
     /// Creates node 1 at the newest feature level, with an open incarnation and a delivery lease
     /// that never ends.
     pub(crate) fn new() -> Self {
-        Self::at_level(FEATURE_LEVEL)
-    }
-
-    pub(super) fn at_level(level: u32) -> Self {
-        let mut fixture = Self::without_lease(level);
+        let mut fixture = Self::without_lease();
         fixture.grant_endless_lease(1);
         fixture
     }
 
-    pub(super) fn without_lease(level: u32) -> Self {
+    pub(super) fn without_lease() -> Self {
         let mut fixture = Self {
             table: SessionTable::new(Budget::new(1024), COMMIT_TIMEOUT, 100),
             machine: Machine::new(),
@@ -142,7 +139,7 @@ impl SessionFixture {
             logged_commands: 0,
             reads: Vec::new(),
         };
-        fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(level)));
+        fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL)));
         fixture.table.begin_opening(Self::incarnation(1));
         fixture.apply_leader_command(LeaderCommand::OpenIncarnation(Self::incarnation(1)));
         fixture
@@ -283,6 +280,7 @@ impl SessionFixture {
             bodies: &NoBodies,
             now: self.now,
         };
+        self.table.on_changes(&outcome.changes, &self.machine);
         self.table.on_entry_applied(&outcome.events, &entry);
         self.run_effects();
     }

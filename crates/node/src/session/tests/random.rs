@@ -137,9 +137,9 @@ struct TrackedClient {
 }
 
 impl RandomRun {
-    fn at_level(level: u32) -> Self {
+    fn new() -> Self {
         Self {
-            fixture: SessionFixture::at_level(level),
+            fixture: SessionFixture::new(),
             clients: Vec::new(),
             epoch: 1,
             next_tag: 1,
@@ -379,10 +379,9 @@ proptest! {
 
     #[test]
     fn every_request_is_eventually_answered_or_blocked(
-        level in prop_oneof![1 => 1..FEATURE_LEVEL, 3 => Just(FEATURE_LEVEL)],
         steps in proptest::collection::vec(any_step(), 1..80),
     ) {
-        let mut run = RandomRun::at_level(level);
+        let mut run = RandomRun::new();
         for step in steps {
             run.execute(step);
         }

@@ -17,7 +17,7 @@ use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{debug, info, warn};
 use trellis_consensus::{Consensus, Payload, Role, time};
-use trellis_queue::{Feature, LeaderCommand, Machine, Setting};
+use trellis_queue::{LeaderCommand, Machine, Setting};
 use trellis_rpc::{
     codec::encode_leader_command,
     pb::{forward_downstream::FromLeader, forward_end::Reason},
@@ -432,9 +432,6 @@ impl LeaderTask {
                 .filter(|incarnation| self.leases.is_revoked(*incarnation));
             (view, revoked.is_some())
         });
-        self.liveness.tolerates_delay = self
-            .consensus
-            .with_machine(|machine| machine.has(Feature::LaggingNodes));
         let node_lease = self.context.settings.node_lease;
         let commands = self.liveness.check(now, CHECK_INTERVAL, node_lease, views);
         *self.state.live.lock() = self.liveness.live_incarnations(now);

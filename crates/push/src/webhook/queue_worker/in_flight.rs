@@ -114,6 +114,10 @@ impl QueueWorker {
             // The local disk is failing. Another node can deliver its copy of the message.
             return settlement(release_after(Duration::ZERO, QueuePosition::Default), None);
         };
+        if !self.shared.data_plane.is_in_flight(&message) {
+            // The delivery has ended during a wait, so another node may be sending the message.
+            return settlement(release_after(Duration::ZERO, QueuePosition::Default), None);
+        }
         let mut labels = message.labels.into_iter();
         let trace = labels.find(|(name, value)| name == TRACEPARENT && is_traceparent(value));
         let webhook = WebhookRequest {

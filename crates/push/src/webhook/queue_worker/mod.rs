@@ -20,7 +20,7 @@ use tokio::{
 };
 use trellis_node::{DeliveredMessage, Worker};
 use trellis_queue::{
-    Feature, Machine, Protocol, WorkerInfo,
+    Protocol, WorkerInfo,
     managed::{PullCommand, QueuePosition, Settlement},
 };
 use trellis_types::{JobId, Seconds, TubeName, limits};
@@ -331,18 +331,9 @@ impl QueueWorker {
             _ = changes.changed() => return None,
         };
         *self.next_permit.lock() = permit.ok();
-        let by_id = |machine: &Machine| machine.has(Feature::PullById);
         let pull = PullCommand {
             wait: trial.map(|_| Seconds(0)),
-            // Below feature level 3, a pull cannot name a message, so a trial gets whichever one is
-            // next.
-            only_message: if trial.is_some()
-                && self.shared.data_plane.with_machine(by_id) == Some(true)
-            {
-                trial
-            } else {
-                None
-            },
+            only_message: trial,
             ..self.single_pull(config)
         };
         let batch = match self.pull(pull, changes).await {

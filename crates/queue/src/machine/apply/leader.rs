@@ -71,20 +71,7 @@ impl Machine {
             Setting::FeatureLevel(level) => {
                 let before = self.meta.feature_level;
                 self.meta.raise_level(level);
-                let indexed = [
-                    Feature::ExcusedFaults,
-                    Feature::SharedTurn,
-                    Feature::ArrivalOrder,
-                ];
-                if indexed
-                    .iter()
-                    .any(|feature| self.has(*feature) && !feature.is_enabled_at(before))
-                {
-                    self.reindex_queues();
-                }
-                if self.has(Feature::KeyIsolation) && !Feature::KeyIsolation.is_enabled_at(before) {
-                    self.invalidate_busy_heads();
-                }
+                self.reindex_after_earlier_levels(before);
                 self.reindex_all_ages(out);
             }
         }

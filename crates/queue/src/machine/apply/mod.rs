@@ -3,9 +3,11 @@
 //!
 //! `batch` and `leader` route each command to its implementation. Commands change jobs through
 //! `transition`, which keeps the indexes consistent, and `waiters` assigns the jobs that become
-//! ready to blocked reserves. `managed` adds the behavior of managed queues.
+//! ready to blocked reserves. `managed` adds the behavior of managed queues, and `earlier_levels`
+//! keeps the algorithms that only the logs of old releases need.
 
 mod batch;
+pub(crate) mod earlier_levels;
 mod incarnation;
 mod kick;
 mod lagging;

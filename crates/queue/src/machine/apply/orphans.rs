@@ -1,4 +1,4 @@
-//! Reservations that outlast their session, from feature level 4 (ADR 0021).
+//! Reservations that outlast their session (ADR 0021).
 //!
 //! A worker usually survives the node that it was connected to. When the cluster ends a session,
 //! its reservations are therefore *orphaned* instead of released: their holder becomes
@@ -18,8 +18,8 @@ use crate::{
 impl Machine {
     /// Orphans a reservation until the time `until`, and returns whether it did.
     ///
-    /// Nothing is orphaned below feature level 4, or if `until` is not in the future. Deliveries to
-    /// webhooks and WebSockets are also excluded, because they end with their session.
+    /// Nothing is orphaned if `until` is not in the future. Deliveries to webhooks and WebSockets
+    /// are also excluded, because they end with their session.
     pub(super) fn orphan(&mut self, job: JobId, until: Timestamp) -> bool {
         let Some(reservation) = self.reservations.get(&job).copied() else {
             return false;

@@ -48,7 +48,7 @@ impl Machine {
     }
 
     /// Keeps a paused tube until its pause ends, so that workers that reconnect to another node
-    /// still find it paused. Does nothing below feature level 4.
+    /// still find it paused.
     pub(super) fn keep_pause(&mut self, id: TubeId) {
         if self.has(Feature::KeptPauses) && self.tubes.get(id).is_some_and(|tube| tube.is_paused())
         {

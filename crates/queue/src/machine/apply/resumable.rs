@@ -1,4 +1,4 @@
-//! Lets `trellis proxy` move a client's session to another node, from feature level 4 (ADR 0022).
+//! Lets `trellis proxy` move a client's session to another node (ADR 0022).
 //!
 //! When its node fails, a proxy does not know which of the unanswered writes were executed. It
 //! therefore numbers them, and the state machine keeps a *record* of the session with the replies

@@ -130,8 +130,8 @@ impl Machine {
 
     /// Serves the waiters of `tube` after a job was released or moved there.
     ///
-    /// From feature level 3, a managed queue defers this until the end of the command, which may
-    /// still release an earlier message with the same key.
+    /// A managed queue defers this until the end of the command, which may still release an earlier
+    /// message with the same key.
     pub(super) fn dispatch_returned(&mut self, tube: TubeId, out: &mut Outcome) {
         if self.is_queue_with(tube, Feature::ArrivalOrder) {
             self.queues_to_dispatch.insert(tube);

@@ -1,4 +1,4 @@
-//! Tracks which worker holds or waits for a job, from feature level 3.
+//! Tracks which worker holds or waits for a job.
 //!
 //! A beanstalkd session identifies its worker once, which keeps its reserve commands small. A pull
 //! names its worker every time, because a message lease outlives its session.

@@ -1,12 +1,17 @@
 //! Collects the facts for a queue's status: its progress, its recent outcomes and the limit that
 //! blocks it.
 
+use std::borrow::Cow;
+
 use trellis_types::{Timestamp, TubeName};
 
 use crate::{
     Feature,
-    machine::{Machine, state::ManagedQueue},
-    managed::{DeliveryBlocker, Phase, QueueActivity, Resolution, Totals},
+    machine::{
+        Machine,
+        state::{ManagedQueue, PackedState},
+    },
+    managed::{DeliveryBlocker, Message, Phase, QueueActivity, Resolution, Totals},
 };
 
 /// The search for a blocking message examines at most this many keys, and this many messages of one
@@ -47,6 +52,7 @@ impl Machine {
             _ => last_hour.given_up,
         };
         let (recent, recent_minutes) = self.recent_totals(name, now).unwrap_or_default();
+        let full_key = (tube.managed.as_ref()).and_then(|managed| self.full_key(managed));
         Some(QueueActivity {
             last_hour,
             counts_failed_jobs: self.has(Feature::FailedJobs),
@@ -56,10 +62,9 @@ impl Machine {
             queue: self.queue(name, now)?,
             blocker,
             send_error: self.check_admission(*self.tube_ids.get(name)?, 1).err(),
-            full_key: tube
-                .managed
-                .as_ref()
-                .and_then(|managed| self.full_key(managed)),
+            full_key_has_buried: (full_key.as_ref())
+                .is_some_and(|key| self.key_has_buried(name, key)),
+            full_key,
             key_unread_at: tube
                 .managed
                 .as_ref()
@@ -100,6 +105,31 @@ impl Machine {
         managed
             .is_key_full(group.messages)
             .then(|| group.key.clone())
+    }
+
+    /// Returns whether the key that `message` would get in this queue has buried messages.
+    pub fn shares_key_with_buried(&self, name: &TubeName, message: &Message) -> bool {
+        let Some(tube) = self.queue_named(name) else {
+            return false;
+        };
+        let (message, _) = self.apply_body_rule(tube, Cow::Borrowed(message));
+        (message.key.as_ref()).is_some_and(|key| self.key_has_buried(name, key))
+    }
+
+    /// Examines the oldest messages of the key that are not ready.
+    fn key_has_buried(&self, name: &TubeName, key: &str) -> bool {
+        let Some(managed) = self
+            .tube_by_name(name)
+            .and_then(|tube| tube.managed.as_deref())
+        else {
+            return false;
+        };
+        let group = managed.message_group_ids.get(key).into_iter();
+        group
+            .flat_map(|group| managed.arrival_order.not_ready(*group))
+            .take(EXAMINED_MAX)
+            .filter_map(|job| self.jobs.get(job))
+            .any(|job| matches!(job.state, PackedState::Buried(_)))
     }
 
     fn postponing_minutes(&self, name: &TubeName, now: Timestamp) -> Option<u64> {

@@ -26,6 +26,21 @@ impl Machine {
         DeadLetterCounts {
             elsewhere: count_from(id).saturating_add(count_from(SOURCE_BY_NAME)),
             ready: self.ready_dead_letters_in(id),
+            held: index.moved_by_host.get(&id).copied().unwrap_or_default(),
+        }
+    }
+
+    /// Returns the queue among whose [dead letters](Self::dead_letters) the message is listed. A
+    /// queue that has only taken the name of a deleted source does not list it.
+    pub fn listing_source(&self, job: JobId) -> Option<&TubeName> {
+        let source = self.dead_letter_source(job)?;
+        let is_listed = self.managed(source).is_some()
+            && self.queue_of(job) != Some(source)
+            && !self.reservations.contains_key(&job);
+        if is_listed {
+            self.queue_name(source)
+        } else {
+            None
         }
     }
 

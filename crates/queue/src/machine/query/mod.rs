@@ -4,6 +4,7 @@
 //! therefore take the caller's estimate of cluster time as `now`.
 
 mod activity;
+mod bulk;
 mod dead_letters;
 mod history;
 mod messages;

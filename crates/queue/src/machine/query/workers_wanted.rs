@@ -4,7 +4,6 @@ use trellis_types::{Timestamp, TubeName};
 
 use super::count;
 use crate::{
-    Feature,
     machine::{Machine, state::ManagedQueue},
     managed::Rate,
 };
@@ -17,7 +16,7 @@ const DEFAULT_RUN_MS: u64 = 1_000;
 
 impl Machine {
     /// Returns how long a queue's workers have recently taken for a message. Returns `None` for a
-    /// plain tube, and below feature level 6.
+    /// plain tube.
     pub fn run_time_ms(&self, name: &TubeName) -> Option<u64> {
         let run_ms = match self
             .tube_by_name(name)?
@@ -29,7 +28,13 @@ impl Machine {
             0 => DEFAULT_RUN_MS,
             run_us => run_us / 1_000,
         };
-        self.has(Feature::RecordedRunTime).then_some(run_ms)
+        Some(run_ms)
+    }
+
+    /// Returns [`Self::workers_wanted`] for the run time that the queue has recorded.
+    pub fn workers_wanted_at_own_pace(&self, name: &TubeName, now: Timestamp) -> Option<u64> {
+        let run_ms = self.run_time_ms(name).unwrap_or(DEFAULT_RUN_MS);
+        self.workers_wanted(name, run_ms, now)
     }
 
     /// Returns how many workers a queue or plain tube can keep busy, if a message takes `run_ms`:

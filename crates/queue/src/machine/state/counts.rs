@@ -16,7 +16,7 @@ pub(crate) struct Counts {
     /// The memory of attributes, deduplication records and documents, in units of one ready job.
     /// Below feature level 3, commands that add such state count it toward the job limit.
     pub(crate) extra_job_equivalents: u64,
-    /// The memory of managed queues and documents. From feature level 3, limits use this instead of
+    /// The memory of managed queues and documents. Limits use this instead of
     /// `extra_job_equivalents`.
     pub(crate) managed_bytes: u64,
     /// The total size of all history segments.

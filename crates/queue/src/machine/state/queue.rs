@@ -33,7 +33,7 @@ pub(crate) struct ManagedQueue {
     pub(crate) shares_turn: bool,
     /// The first message of that shared turn, as it is stored in `heads`.
     pub(crate) unkeyed_head: Option<ReadyKey>,
-    /// Present from feature level 4, if the queue has a retention period.
+    /// Present if the queue has a retention period.
     pub(crate) age_index: Option<AgeIndex>,
     /// The number of queues that use this one as their dead-letter queue.
     pub(crate) dead_letter_sources: u32,

@@ -18,8 +18,8 @@ pub(crate) struct Timers {
     pub(crate) pauses: BTreeSet<(Timestamp, TubeId)>,
     /// When reservations expire, which is 1 ms after their deadline.
     pub(crate) ttr: BTreeSet<(Timestamp, JobId)>,
-    /// Like `ttr`, for managed queues from feature level 3. These fire only after the leader has
-    /// confirmed that all cluster faults up to that time are recorded (ADR 0015).
+    /// Like `ttr`, for managed queues. These fire only after the leader has confirmed that all
+    /// cluster faults up to that time are recorded (ADR 0015).
     pub(crate) delivery_timeouts: BTreeSet<(Timestamp, JobId)>,
     /// When blocked reserves get `DEADLINE_SOON`, because a reservation of their session enters the
     /// safety margin.
@@ -34,7 +34,7 @@ pub(crate) struct Timers {
     pub(crate) retention_checks: BTreeSet<(Timestamp, TubeId)>,
     /// When the oldest history segment of each queue expires.
     pub(crate) history_expiries: BTreeSet<(Timestamp, TubeId)>,
-    /// When the oldest waiting message of each queue expires. Used from feature level 4.
+    /// When the oldest waiting message of each queue expires.
     pub(crate) message_expiries: BTreeSet<(Timestamp, TubeId)>,
 }
 

@@ -3,7 +3,7 @@
 
 use trellis_queue::{
     Machine,
-    managed::{Dedup, DedupMode, DocumentKind, PerKeyPolicy, ReplaceDocument},
+    managed::{Dedup, DedupMode, PerKeyPolicy},
 };
 
 use super::*;
@@ -191,32 +191,4 @@ fn the_first_delivery_is_recorded_from_level_3() {
             starts[0].filter(|_| level == 3)
         );
     }
-}
-
-#[test]
-fn commands_with_sqs_features_require_level_3() {
-    let send = |message| {
-        Command::Send(Box::new(SendCommand {
-            tube: name("q"),
-            idempotency_key: None,
-            messages: vec![message],
-        }))
-    };
-    let task = ReplaceDocument {
-        kind: DocumentKind::Task,
-        name: "q".to_owned(),
-        version: 0,
-        value: None,
-        send: None,
-    };
-    for command in [
-        send(with_trailer()),
-        send(keeping_key_order(0)),
-        send(with_full_window()),
-        Command::Pull(Box::new(consecutive_pull(1))),
-        Command::ReplaceDocument(Box::new(task)),
-    ] {
-        assert_eq!(command.level(), 3, "{command:?}");
-    }
-    assert_eq!(send(keyed_message("k")).level(), 2);
 }

@@ -45,6 +45,7 @@ fn empty_queue() -> QueueActivity {
         blocker: None,
         send_error: None,
         full_key: None,
+        full_key_has_buried: false,
         key_unread_at: None,
         last_reserved: NOW,
         last_progress: NOW,
@@ -497,11 +498,8 @@ fn the_counts_of_failed_jobs_name_their_period() {
     activity.unresolved_last_hour = 16;
     activity.recent = totals(20);
     for (done, expected) in [
-        (30, "Jobs in the last hour: 16 failed, 14 succeeded."),
-        (
-            1_000_000,
-            "Jobs in the last 5 minutes: 16 failed, 4 succeeded.",
-        ),
+        (30, "Jobs in the last hour: 16 failed, 14 done."),
+        (1_000_000, "Jobs in the last 5 minutes: 16 failed, 4 done."),
     ] {
         activity.last_hour = totals(done);
         assert_eq!(
@@ -509,4 +507,22 @@ fn the_counts_of_failed_jobs_name_their_period() {
             expected
         );
     }
+}
+
+#[test]
+fn buried_jobs_are_always_counted_and_need_attention_while_failures_add_to_them() {
+    let mut activity = empty_queue();
+    activity.queue.buried = 2;
+    let status = status_of(&activity);
+    assert_eq!(status.code, QueueCondition::Idle);
+    assert_eq!(status.detail, "No job is ready. 2 jobs are buried.");
+    assert!(!status.needs_attention);
+
+    activity.recent.died = 1;
+    let status = status_of(&activity);
+    assert_eq!(status.code, QueueCondition::HoldsDeadLetters);
+    assert!(status.needs_attention);
+
+    activity.queue.buried = 0;
+    assert!(!status_of(&activity).needs_attention);
 }

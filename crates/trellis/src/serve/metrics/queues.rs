@@ -200,7 +200,7 @@ impl QueueScan {
             data_plane.with_machine(|machine| {
                 let now = cluster_time.max(machine.now());
                 wanted.extend(names.iter().filter_map(|name| {
-                    let workers = data_plane.workers_wanted(machine, name, now)?;
+                    let workers = machine.workers_wanted_at_own_pace(name, now)?;
                     (workers > 0).then_some((name.as_str(), workers))
                 }));
             });

@@ -68,7 +68,7 @@ pub(super) fn check_responses(trace: &ScenarioTrace<'_>) -> Result<(), Finding> 
                     format!("no client sent the body {:?}", delivery.body),
                 )
             }
-            Event::Limited { allowed, found } if trace.strict && found > allowed => (
+            Event::Limited { allowed, found } if found > allowed => (
                 Invariant::M4,
                 format!("{found} messages were moved into a queue that accepts {allowed}"),
             ),
@@ -117,10 +117,9 @@ pub(super) fn check_audit(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
         let purged = trace
             .operation_completed_at(Operation::Purge)
             .is_some_and(|purged| message.send_started_at < purged);
-        let expired =
-            counters.expired > 0 && (!trace.strict || timing::may_expire(trace, message, time));
+        let expired = counters.expired > 0 && timing::may_expire(trace, message, time);
         let dropped = trace.scenario.exhausted == Exhausted::Drop
-            && (!trace.strict || failures::may_be_dead(trace, message, &message.deliveries, time));
+            && failures::may_be_dead(trace, message, &message.deliveries, time);
         if !(purged || expired || dropped) {
             return trace.violation(
                 Invariant::M1,

@@ -1,4 +1,4 @@
-//! Checks the long polls with long leases, from feature level 5 (ADR 0025).
+//! Checks the long polls with long leases (ADR 0025).
 
 use super::{timing::RESTORE, trace::ScenarioTrace};
 use crate::{

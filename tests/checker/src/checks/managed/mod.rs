@@ -1,6 +1,4 @@
-//! Checks the invariants of managed queues, M1 to M10, separately for each scenario. Most checks
-//! apply only to scenarios that began at feature level 3 or later, and those in `retention` need
-//! level 4.
+//! Checks the invariants of managed queues, M1 to M10, separately for each scenario.
 
 mod accounting;
 mod failures;
@@ -23,33 +21,25 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         .filter_map(|events| ScenarioTrace::new(run, events))
     {
         trace.record_coverage(coverage);
-        let mut results = vec![
+        let results = [
             accounting::check_identity(&trace),
             accounting::check_responses(&trace),
             accounting::check_audit(&trace),
             accounting::check_progress(&trace),
             timing::check_delays(&trace),
+            failures::check_upper_bound(&trace, coverage),
+            failures::check_lower_bound(&trace, coverage),
+            history::check(&trace, coverage),
+            long_leases::check(&trace, coverage),
+            order::check(&trace, coverage),
+            timing::check_leases(&trace),
+            timing::check_retention(&trace),
+            webhooks::check_replaced_consumer(&trace),
+            webhooks::check_starvation(&trace),
+            webhooks::check_url_changes(&trace, coverage),
+            retention::check_no_late_delivery(&trace, coverage),
+            retention::check_discarded(&trace, coverage),
         ];
-        if trace.strict {
-            results.extend([
-                failures::check_upper_bound(&trace, coverage),
-                failures::check_lower_bound(&trace, coverage),
-                history::check(&trace, coverage),
-                long_leases::check(&trace, coverage),
-                order::check(&trace, coverage),
-                timing::check_leases(&trace),
-                timing::check_retention(&trace),
-                webhooks::check_replaced_consumer(&trace),
-                webhooks::check_starvation(&trace),
-                webhooks::check_url_changes(&trace, coverage),
-            ]);
-        }
-        if trace.level >= 4 {
-            results.extend([
-                retention::check_no_late_delivery(&trace, coverage),
-                retention::check_discarded(&trace, coverage),
-            ]);
-        }
         findings.extend(results.into_iter().filter_map(Result::err));
     }
     findings

@@ -28,7 +28,6 @@ pub(super) fn may_expire(
 pub(super) fn check_delays(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     for (message, observed) in trace.deliveries() {
         let invariant = match message.plan.route {
-            Route::Source if !trace.strict => continue,
             Route::Source => Invariant::M4,
             _ => Invariant::M6,
         };

@@ -9,19 +9,11 @@ use crate::{
     workload::scenario::{Action, Consumer, Message, Operation, Route, Scenario},
 };
 
-/// The feature level from which failures, order, leases, early expiry, webhooks and message history
-/// are checked. The upper bound of retention needs level 4.
-const STRICT_LEVEL_MIN: u32 = 3;
-
 /// The events of one scenario, grouped by message and delivery.
 pub(super) struct ScenarioTrace<'a> {
     pub(super) run: &'a Run,
     pub(super) events: &'a [(Nanos, Event)],
     pub(super) scenario: &'a Scenario,
-    /// Whether `level` is at least [`STRICT_LEVEL_MIN`].
-    pub(super) strict: bool,
-    /// The feature level at which the scenario began.
-    pub(super) level: u32,
     /// The messages that the producer has started to send, indexed by message number.
     pub(super) messages: Vec<MessageTrace<'a>>,
     /// When the operator's action (the scenario's [`Operation`]) began and when it was
@@ -82,15 +74,13 @@ impl<'a> ScenarioTrace<'a> {
     /// Returns `None` if `events` does not start with [`Event::Began`], or refers to an unknown
     /// message or delivery.
     pub(super) fn new(run: &'a Run, events: &'a [(Nanos, Event)]) -> Option<Self> {
-        let (_, Event::Began { scenario, level }) = events.first()? else {
+        let (_, Event::Began { scenario }) = events.first()? else {
             return None;
         };
         let mut trace = Self {
             run,
             events,
             scenario,
-            strict: *level >= STRICT_LEVEL_MIN,
-            level: *level,
             messages: Vec::new(),
             operation_interval: None,
         };
@@ -236,10 +226,6 @@ impl<'a> ScenarioTrace<'a> {
 
     pub(super) fn record_coverage(&self, coverage: &mut Coverage) {
         coverage.add_managed("queues", 1);
-        coverage.add_managed(
-            "queues created below feature level 3",
-            (!self.strict).into(),
-        );
         for message in self
             .messages
             .iter()

@@ -1,5 +1,5 @@
 //! Retrying dead letters and failed jobs, and deleting a running one: `tubes.md`,
-//! `investigating-queues.md` and `TrellisQueueFailing.md`.
+//! `investigating-queues.md` and `TrellisQueueFailing.md`. Finding queues that drop: `upgrades.md`.
 
 use std::fs;
 
@@ -64,7 +64,7 @@ fn retries_affect_only_the_selected_jobs() {
         owner.run("trellis tubes clear mail --state ready --yes");
 
         println!("# by cause");
-        owner.run("trellis queues create emails --max-retries 0 --exhausted bury");
+        owner.run("trellis queues create emails --max-retries 0");
         for error in ["no mail server", "bad address"] {
             owner.run("trellis queues send emails 1");
             let lease = "$(trellis queues pull emails | cut -d ' ' -f 1)";
@@ -116,8 +116,25 @@ fn a_running_job_is_deleted_through_either_shard() {
                 .with("QUEUE", "mail")
                 .with("ID", &job.to_string());
             assert_contains(&machine.run(procedure.script()), "poison");
-            machine.run(procedure.script());
+            // The repetition changes nothing, and fails because the job no longer exists.
+            machine.run(&format!("if ({}); then exit 1; fi", procedure.script()));
             assert_contains(&counts(machine, "mail"), "ready 1, delayed 0, in flight 0");
         }
     });
+}
+
+#[test]
+fn the_queues_that_drop_are_found_in_all_shards() {
+    with_machines(
+        "retries::the_queues_that_drop_are_found_in_all_shards",
+        || {
+            let [first, second] = two_shards();
+            first.run("trellis queues create mail --exhausted drop");
+            first.run("trellis queues create 'other$1' --exhausted drop");
+            first.run("trellis queues create sqs-dead --sqs && trellis queues create sqs --sqs --dead-letter-queue sqs-dead");
+            first.run("trellis queues create keeps && trellis tubes put plain job");
+            let found = second.run(Procedure::read("find-dropping-queues").script());
+            assert_eq!(found.trim(), "mail drops\nother$1 drops\nsqs-dead expires");
+        },
+    );
 }

@@ -42,4 +42,10 @@ fn follow_recipe(shell: &Shell) {
     wait_until("the task to run again", || {
         (failures() > before).then_some(()).ok_or(worker.output())
     });
+
+    shell.run("python -c 'import tasks; tasks.app.send_task(\"tasks.missing\")'");
+    wait_until("a task that never ran to be a failed job", || {
+        let listed = shell.try_run("trellis queues failed celery")?;
+        listed.contains("unknown task").then_some(()).ok_or(listed)
+    });
 }

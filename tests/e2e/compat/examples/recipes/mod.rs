@@ -145,10 +145,39 @@ fn link_program(shell: &Shell, name: &str, path: &str) {
 /// Runs the page's last example, a worker, through the failure of each node and of one message.
 /// `producer` is a command that takes an address.
 fn run_worker(shell: &Shell, cluster: &Process, mut page: Page, expected: &str, producer: &str) {
-    let _worker = run_through_crashes(shell, &mut page, expected, producer);
+    let worker = run_through_crashes(shell, &mut page, expected, producer);
     page.finish();
     assert_dead_letter(shell, producer);
+    drop(worker);
+    assert_environment_is_used(shell, expected, producer);
+    let _worker = shell.spawn("last-worker", expected);
     assert_reported_without_first_node(shell, cluster, "emails", producer);
+}
+
+/// Stands for an API at another address. The cluster itself would ignore a token from loopback.
+const REFUSING_API: &str = r#"
+import http.server
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        print(self.path, self.headers["Authorization"], flush=True)
+        self.send_error(403)
+server = http.server.HTTPServer(("127.0.0.1", 8403), Handler)
+print("listening", flush=True)
+server.serve_forever()
+"#;
+
+/// Checks that a worker sends its attempt and token to the URL in its environment, and logs a
+/// refusal.
+fn assert_environment_is_used(shell: &Shell, worker: &str, producer: &str) {
+    shell.write("refusing_api.py", REFUSING_API);
+    let api = shell.spawn("refusing-api", "python3 refusing_api.py");
+    api.wait_for_output("listening");
+    let script = format!("TRELLIS_URLS=http://127.0.0.1:8403 TRELLIS_TOKEN=secret {worker}");
+    let worker = shell.spawn("refused-worker", &script);
+    shell.run(&format!("{producer} refused"));
+    api.wait_for_output("/report?attempt=2 Bearer secret");
+    worker.wait_for_output("cannot report job");
 }
 
 fn run_through_crashes(shell: &Shell, page: &mut Page, expected: &str, producer: &str) -> Process {

@@ -23,8 +23,10 @@ pub use self::clients::{
 };
 pub use self::maintenance::{
     a_damaged_leader_hands_over_only_to_an_intact_voter,
+    a_new_cluster_serves_without_a_member_that_has_never_reported,
     a_snapshot_that_is_requested_during_another_is_written,
-    an_upgrade_is_finished_at_a_node_that_has_just_restarted,
+    old_data_is_served_after_a_lost_member_is_removed,
+    the_level_does_not_rise_while_a_member_is_draining,
 };
 use super::{
     super::{

@@ -105,7 +105,7 @@ async fn check_dead_letter_in_flight<P: Environment>(
     }
     // Skip `check_report` if the delete request was retried. `check_report` ends the message's
     // lease, and a late duplicate of the delete request could then remove the message.
-    if context.level >= 6 && !deleted.retried && deleted.body["done"] == 0 {
+    if !deleted.retried && deleted.body["done"] == 0 {
         check_report(context, queue, dead_letter_queue, &message).await?;
     }
     Ok(())

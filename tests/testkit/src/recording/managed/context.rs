@@ -35,8 +35,6 @@ pub(super) struct ScenarioContext<P> {
     pub(super) shared: Arc<RunContext<P>>,
     pub(super) number: u32,
     pub(super) scenario: Scenario,
-    /// The cluster's feature level when the scenario started.
-    pub(super) level: u32,
     /// The operator has replaced the initial consumers.
     pub(super) consumers_replaced: AtomicBool,
     /// The number of nodes that have an HTTP API.
@@ -71,18 +69,15 @@ impl<P: Environment> ScenarioContext<P> {
         shared: Arc<RunContext<P>>,
         number: u32,
         scenario: Scenario,
-        level: u32,
         nodes: usize,
     ) -> Arc<Self> {
         let began = Event::Began {
             scenario: Box::new(scenario.clone()),
-            level,
         };
         let context = Arc::new(Self {
             shared,
             number,
             scenario,
-            level,
             nodes,
             consumers_replaced: AtomicBool::new(false),
             node_cursor: AtomicUsize::new(number as usize),
@@ -128,11 +123,9 @@ impl<P: Environment> ScenarioContext<P> {
     }
 
     /// Returns the `history_s` setting of the scenario's queues. Most scenarios keep message
-    /// history for an hour, one in seven for 3 s, and one in seven not at all. Below feature level
-    /// 3, none keeps any.
+    /// history for an hour, one in seven for 3 s, and one in seven not at all.
     pub(super) fn history_s(&self) -> Option<u32> {
         match self.number % 7 {
-            _ if self.level < 3 => None,
             3 => None,
             5 => Some(3),
             _ => Some(3_600),

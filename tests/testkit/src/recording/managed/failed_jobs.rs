@@ -4,8 +4,8 @@
 //! only once. Failed jobs are stored in the queue's history, so a missing copy is recorded as a gap
 //! in that history.
 //!
-//! From feature level 7, successes overfill that history before the retry (ADR 0040). They must
-//! neither push out a failed job, nor hide that one has been repaired.
+//! Successes overfill that history before the retry (ADR 0040). They must neither push out a failed
+//! job, nor hide that one has been repaired.
 
 use std::time::Duration;
 
@@ -36,9 +36,9 @@ struct Tube<'a, P> {
 }
 
 /// Checks that retrying failed jobs through two nodes at once requeues each job at most once. The
-/// check runs in every fourth scenario, and requires feature level 6.
+/// check runs in every fourth scenario.
 pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
-    if context.level < 6 || context.number % 4 != 2 {
+    if context.number % 4 != 2 {
         return Ok(());
     }
     // The name must be valid in SQS, because the check uses SQS to delete the queue and its
@@ -47,12 +47,13 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
         context,
         name: context.name("failed").replace('.', "-"),
     };
-    let mut settings = json!({"history_s": 3_600, "max_retries": null, "retry_delay_s": 0});
-    let overfills = context.level >= 7;
-    if overfills {
-        settings["history_bytes"] = HISTORY_BYTES.into();
-        settings["failed_history_s"] = 604_800.into();
-    }
+    let settings = json!({
+        "history_s": 3_600,
+        "history_bytes": HISTORY_BYTES,
+        "failed_history_s": 604_800,
+        "max_retries": null,
+        "retry_delay_s": 0,
+    });
     context
         .expect_ok(Request::queue("PUT", &tube.name, "").json(&settings), &[])
         .await?;
@@ -63,9 +64,7 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
     let mut ids = Vec::new();
     for (step, uuid) in FAILING.iter().enumerate() {
         ids.push(tube.send(step, uuid).await?);
-        if overfills {
-            tube.send_success(step).await?;
-        }
+        tube.send_success(step).await?;
     }
     tube.work().await?;
     for id in ids.iter().chain(&ids[..2]) {
@@ -77,24 +76,20 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
     }
     tube.send(ids.len(), "repaired").await?;
     tube.work().await?;
-    if overfills {
-        for number in 0..FLOOD_JOBS {
-            tube.send_success(ids.len() + number).await?;
-        }
-        tube.work().await?;
-        // In the other scenarios, the failed jobs may move while they are resolved.
-        if context.number % 8 == 2 {
-            tube.wait_for_eviction().await?;
-        }
+    for number in 0..FLOOD_JOBS {
+        tube.send_success(ids.len() + number).await?;
+    }
+    tube.work().await?;
+    // In the other scenarios, the failed jobs may move while they are resolved.
+    if context.number % 8 == 2 {
+        tube.wait_for_eviction().await?;
     }
     tube.send(ids.len() + 1, "waiting").await?;
     tube.post("/failed-jobs/dismiss", json!({"ids": [ids[0]]}))
         .await?;
     let (first, second) = tokio::join!(biased; tube.retry(), tube.retry());
     first.and(second)?;
-    if overfills {
-        tube.wait_for_eviction().await?;
-    }
+    tube.wait_for_eviction().await?;
     tube.audit().await?;
     context
         .send_retrying(&Request::sqs("DeleteQueue").json(&json!({"QueueUrl": tube.name})))
@@ -112,7 +107,7 @@ impl<P: Environment> Tube<'_, P> {
     async fn send(&self, step: usize, uuid: &str) -> Result<String, String> {
         let mut body = json!({"displayName": "Charge", "uuid": uuid});
         let is_repair = step == FAILING.len();
-        if is_repair && self.context.level >= 7 && self.context.number % 8 == 2 {
+        if is_repair && self.context.number % 8 == 2 {
             // History keeps only a prefix of this body, and must still recognize the job.
             body["values"] = "x".repeat(HISTORY_BYTES as usize / 2).into();
         }

@@ -46,9 +46,9 @@ fn id_of(message: &Value) -> String {
     message["id"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Runs in every fourth scenario, from feature level 5.
+/// Runs in every fourth scenario.
 pub(super) async fn run<P: Environment>(context: &Arc<ScenarioContext<P>>) -> Result<(), String> {
-    if context.level < 5 || context.number % 4 != 3 {
+    if context.number % 4 != 3 {
         return Ok(());
     }
     // The name must be valid in SQS, which deletes a queue and its messages with one request.

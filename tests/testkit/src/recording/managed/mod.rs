@@ -6,6 +6,7 @@
 //! queues. Its clients record what they observe as events in the history, and the checker verifies
 //! them after the run.
 
+mod burial;
 mod callers;
 mod context;
 mod conversion;
@@ -59,30 +60,21 @@ pub struct Load {
     concurrency: u32,
     /// The number of nodes that have an HTTP API. They are the first ones in the run's list.
     nodes: usize,
-    level: AtomicU32,
     next_scenario: AtomicU32,
     stopped: AtomicBool,
 }
 
 impl Load {
-    /// Creates the load that `header` describes, for the first `nodes` nodes of a cluster at
-    /// feature level `level`.
-    pub fn new(header: &Header, nodes: usize, level: u32) -> Arc<Self> {
+    /// Creates the load that `header` describes, for the first `nodes` nodes of a cluster.
+    pub fn new(header: &Header, nodes: usize) -> Arc<Self> {
         Arc::new(Self {
             seed: header.seed,
             groups: header.groups.len(),
             concurrency: header.managed.map_or(0, |load| load.concurrency),
             nodes,
-            level: AtomicU32::new(level),
             next_scenario: AtomicU32::new(0),
             stopped: AtomicBool::new(false),
         })
-    }
-
-    /// Reports that the cluster has reached this feature level. Scenarios that start from now on
-    /// use its features and are checked by its rules.
-    pub fn raise_level(&self, level: u32) {
-        self.level.fetch_max(level, Ordering::Relaxed);
     }
 
     /// Returns the number of scenarios that have started.
@@ -103,10 +95,8 @@ impl Load {
             while running.len() < self.concurrency as usize && !self.stopped.load(Ordering::Relaxed)
             {
                 let number = self.next_scenario.fetch_add(1, Ordering::Relaxed);
-                let level = self.level.load(Ordering::Relaxed);
-                let scenario = Scenario::generate(self.seed, number, self.groups, level);
-                let context =
-                    ScenarioContext::start(shared.clone(), number, scenario, level, self.nodes);
+                let scenario = Scenario::generate(self.seed, number, self.groups);
+                let context = ScenarioContext::start(shared.clone(), number, scenario, self.nodes);
                 running.spawn(async move {
                     let results: [_; 5] = tokio::join!(
                         biased;

@@ -16,7 +16,7 @@ use trellis_checker::{
 };
 
 use super::{
-    Environment, callers,
+    Environment, burial, callers,
     context::ScenarioContext,
     conversion, delays, history,
     http::{Request, Response, messages, number},
@@ -53,25 +53,28 @@ pub(super) async fn run<P: Environment>(context: &Arc<ScenarioContext<P>>) -> Re
         auxiliary_queues: Vec::new(),
         consumer_request_retried: false,
     };
-    if context.level >= 3 && context.number % 4 == 3 {
+    if context.number % 4 == 3 {
         operator.check_caller_isolation().await?;
     }
-    if context.level >= 4 && context.number % 8 == 2 {
+    if context.number % 8 == 2 {
         operator.check_partial_refusal().await?;
     }
-    if context.level >= 5 && context.number % 8 == 5 {
+    if context.number % 8 == 5 {
         operator.check_reindexing().await?;
     }
-    if context.level >= 5 && context.number % 8 == 1 {
+    if context.number % 8 == 1 {
         tokio::try_join!(biased; operator.check_keys(), operator.check_delays())?;
     }
-    if context.level >= 6 && context.number % 8 == 4 {
+    if context.number % 8 == 4 {
         operator.check_other_tubes().await?;
     }
-    if context.level >= 7 && context.number % 4 == 2 {
+    if context.number % 4 == 2 {
         let queue = context.name("converted");
         conversion::run(context, &queue).await?;
         operator.delete(&queue).await?;
+    }
+    if P::RUNS_ONLY_THIS_BUILD && context.number.is_multiple_of(4) {
+        operator.check_burial().await?;
     }
     operator.create_queues().await?;
     if !scenario.backlog {
@@ -156,15 +159,16 @@ impl<P: Environment> Operator<'_, P> {
     }
 
     async fn check_delays(&self) -> Result<(), String> {
-        // Below feature level 6, the deduplication setting `max_wait_s` can shorten a job's delay,
-        // which `delays::run` would report as an early delivery.
-        if self.context.level < 6 {
-            return Ok(());
-        }
         let queue = self.context.name("delays");
         self.create(&queue, &delays::settings()).await?;
         delays::run(self.context, &queue).await?;
         self.delete(&queue).await
+    }
+
+    async fn check_burial(&mut self) -> Result<(), String> {
+        let from = self.create_auxiliary("buries", &burial::settings()).await?;
+        let to = self.create_auxiliary("receives", &json!({})).await?;
+        burial::run(self.context, &from, &to).await
     }
 
     async fn check_other_tubes(&mut self) -> Result<(), String> {
@@ -187,7 +191,8 @@ impl<P: Environment> Operator<'_, P> {
             "per_key": per_key,
         });
         match scenario.exhausted {
-            Exhausted::Drop => {}
+            Exhausted::Drop => settings["exhausted"] = "drop".into(),
+            Exhausted::Bury if P::RUNS_ONLY_THIS_BUILD => {}
             Exhausted::Bury => settings["exhausted"] = "bury".into(),
             Exhausted::DeadLetter => {
                 settings["dead_letter_queue"] =
@@ -221,7 +226,7 @@ impl<P: Environment> Operator<'_, P> {
             }
             let request = Request::queue("PUT", self.queue, "/consumer").json(&payload);
             self.consumer_request_retried = self.context.expect_ok(request, &[]).await?.retried;
-            if self.context.level >= 3 && self.context.scenario.operation.is_none() {
+            if self.context.scenario.operation.is_none() {
                 self.context
                     .expect_same_twice(
                         Request::queue("POST", self.queue, "/consumer/rotate-secret"),
@@ -352,7 +357,7 @@ impl<P: Environment> Operator<'_, P> {
             if remaining == 0 {
                 return Ok(if certain { listed } else { Vec::new() });
             }
-            if certain && context.level >= 3 {
+            if certain {
                 return Err(format!("a completed move left {remaining} messages behind"));
             }
             certain = false;
@@ -361,26 +366,11 @@ impl<P: Environment> Operator<'_, P> {
     }
 
     async fn select(&self, queue: &str, payload: &Value) -> Result<String, String> {
-        let send = |method, suffix, payload: &Value| {
-            self.context.expect_ok(
-                Request::queue(method, queue, suffix).json(payload),
-                &["queue_not_found"],
-            )
-        };
-        // A node of release 1f0abf3 quarantines itself if a message disappears while it is being
-        // selected.
-        let must_pause = self.context.level < 3 && queue == self.queue;
-        if must_pause {
-            if self.context.scenario.retention_s.is_some() {
-                // Refused while the queue is being deleted, which is harmless.
-                let _ = send("PATCH", "", &json!({"retention_s": null})).await;
-            }
-            send("POST", "/pause", &json!({"for_s": 10})).await?;
-        }
-        let response = send("POST", "/selections", payload).await?;
-        if must_pause {
-            send("POST", "/resume", &json!({})).await?;
-        }
+        let request = Request::queue("POST", queue, "/selections").json(payload);
+        let response = self
+            .context
+            .expect_ok(request, &["queue_not_found"])
+            .await?;
         let mut sample = response.body["sample"].as_array().into_iter().flatten();
         let lacks_body =
             |message: &&Value| message["body"].is_null() && message["body_base64"].is_null();
@@ -468,10 +458,6 @@ impl<P: Environment> Operator<'_, P> {
             if schedules_done && idle {
                 return Ok(true);
             }
-            // Below level 3, poison messages can starve the others.
-            if poisoned > 0 && context.level < 3 && !context.delivered_messages().is_empty() {
-                return Ok(false);
-            }
             if poisoned > 1 && schedules_done {
                 let waiting = self.list(self.queue, &["delayed", "ready"]).await?;
                 let tried = context.delivered_messages();
@@ -489,7 +475,7 @@ impl<P: Environment> Operator<'_, P> {
 
     async fn audit(&self) -> Result<(), String> {
         let context = self.context;
-        if context.scenario.exhausted == Exhausted::DeadLetter && context.level >= 3 {
+        if context.scenario.exhausted == Exhausted::DeadLetter {
             // This deletion must be refused. The audit below shows whether it removed any dead
             // letters.
             let response = context
@@ -543,11 +529,8 @@ impl<P: Environment> Operator<'_, P> {
                 });
                 return Ok(());
             }
-            // From feature level 3, the cluster must finish a deletion that has started without a
-            // further request.
-            started = context.level >= 3
-                && queue == self.queue
-                && stats["queue"]["settings"]["closed"] == true;
+            // The cluster must finish a deletion that has started without a further request.
+            started = queue == self.queue && stats["queue"]["settings"]["closed"] == true;
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -50,8 +50,7 @@ pub(super) async fn send<P: Environment>(
             Route::Source => post(&context.name("source")).await.map(|_| true)?,
             Route::Import | Route::ImportDead => import(context, message).await.map(|()| true)?,
             Route::Put => put(context, message).await.is_some(),
-            // Nodes of earlier releases ignore the idempotency key of a manual run.
-            Route::Schedule if context.level >= 3 && message % 2 == 1 => {
+            Route::Schedule if message % 2 == 1 => {
                 run_schedule(context, message, &body).await.map(|()| true)?
             }
             Route::Schedule => schedule(context, message, &body).await.is_some(),

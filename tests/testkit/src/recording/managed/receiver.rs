@@ -29,7 +29,9 @@ use crate::recording::webhook::{Endpoint, Responder, Webhook};
 /// Returns the value of the `x-queue` header and the ID prefix, if the scenario configures its
 /// webhooks with them.
 pub(super) fn options<P>(context: &ScenarioContext<P>) -> Option<(&str, &'static str)> {
-    (context.level >= 3 && context.number.is_multiple_of(2))
+    context
+        .number
+        .is_multiple_of(2)
         .then_some((context.scenario.queue.as_str(), "test-"))
 }
 
@@ -79,10 +81,7 @@ pub(super) fn start<P: Environment>(
             let (action, response) =
                 match (current_outage.and_then(|outage| outage.status), plan.action) {
                     // A late 410 from the old URL must not stop the new one.
-                    _ if initial
-                        && context.level >= 3
-                        && context.consumers_replaced.load(Ordering::Relaxed) =>
-                    {
+                    _ if initial && context.consumers_replaced.load(Ordering::Relaxed) => {
                         (Action::Release, (410, None))
                     }
                     (Some(429), _) => (Action::Unavailable, (429, Some(("retry-after", "2")))),

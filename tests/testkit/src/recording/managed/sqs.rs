@@ -36,10 +36,9 @@ struct Client<'a, P> {
     dead_letter_queue: String,
 }
 
-/// Runs in every fourth scenario, from feature level 3. An error describes a response that the
-/// protocol does not allow.
+/// Runs in every fourth scenario. An error describes a response that the protocol does not allow.
 pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
-    if context.level < 3 || context.number % 4 != 1 {
+    if context.number % 4 != 1 {
         return Ok(());
     }
     let name = |suffix| format!("{}-{suffix}.fifo", context.scenario.queue.replace('.', "-"));
@@ -49,16 +48,14 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
         dead_letter_queue: name("sqs-dead"),
     };
     context.record(Event::UnplannedSends {
-        messages: ORDERED_MESSAGES + 1 + u64::from(context.level >= 4),
+        messages: ORDERED_MESSAGES + 2,
     });
     client.send_ordered().await?;
     client.receive_ordered().await?;
     client.redrive().await?;
     client.reserve_poison().await?;
     let standard_queue = client.queue.replace(".fifo", "");
-    if context.level >= 4 {
-        client.settle_late(&standard_queue).await?;
-    }
+    client.settle_late(&standard_queue).await?;
     for queue in [&client.dead_letter_queue, &client.queue, &standard_queue] {
         client
             .call(

@@ -41,9 +41,7 @@ struct Schedule<'a, P> {
 }
 
 pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
-    // Releases below feature level 3 do not make these changes atomically. From that level, every
-    // fourth scenario runs the check.
-    if context.level < 3 || context.number % 4 != 1 {
+    if context.number % 4 != 1 {
         return Ok(());
     }
     let name = context.name("url");

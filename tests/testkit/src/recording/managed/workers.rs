@@ -205,6 +205,20 @@ async fn beanstalk_session<P: Environment>(
             failures: None,
             timeout_s: None,
         });
+        let mut path = format!("/messages/{job}/report");
+        // Half of the reports name their attempt.
+        if plan.delivery.is_multiple_of(4)
+            && let Reply::Ok(stats) = connection
+                .request(beanstalk::Request::StatsJob(job), FOREVER)
+                .await
+                .ok()?
+        {
+            let stats = String::from_utf8_lossy(&stats);
+            let reserves = stats
+                .lines()
+                .find_map(|line| line.strip_prefix("reserves: "))?;
+            path = format!("{path}?attempt={reserves}");
+        }
         sleep(plan.work_time).await;
         let action = without_reject(plan.action);
         context.on_handled(&plan, action);
@@ -223,7 +237,6 @@ async fn beanstalk_session<P: Environment>(
             _ => break,
         };
         // The report goes to another node, and so arrives before or after the settlement.
-        let path = format!("/messages/{job}/report");
         let report = Request::queue("POST", &context.scenario.queue, &path)
             .json(&json!({"error": REPORTED_ERROR}));
         let reporting = async {

@@ -118,3 +118,25 @@ fn replies_without_bodies_take_little_memory() {
     };
     assert_eq!(decoded.capacity(), 9);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_reserved_job_keeps_its_time_left() {
+    let minute = Duration::from_secs(60);
+    let ended = Reservation::default();
+    ended.end();
+    for (reservation, expected) in [
+        (Reservation::until(time::now() + minute), Some(minute)),
+        (ended, Some(Duration::ZERO)),
+        (Reservation::default(), None),
+    ] {
+        let encoded = encode_reply(SessionReply::Reserved {
+            job: JobId(1),
+            body: PinnedBody::from_bytes(Bytes::new()),
+            reservation,
+        });
+        let SessionReply::Reserved { reservation, .. } = decode_reply(encoded) else {
+            panic!("the reply keeps its kind");
+        };
+        assert_eq!(reservation.time_left(time::now()), expected);
+    }
+}

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::timeout;
-use tonic::Code;
 use trellis_queue::LeaderCommand;
 use trellis_types::{ConnectionId, IncarnationId, SessionId};
 
@@ -60,16 +59,12 @@ impl LeaderTask {
 async fn is_dead(peers: &dyn PeerCalls, incarnation: IncarnationId) -> bool {
     let connection = ConnectionId(0);
     for _ in 0..2 {
-        match peers
-            .has_session(SessionId {
-                incarnation,
-                connection,
-            })
-            .await
-        {
-            Ok(reply) => return !reply.incarnation_exists,
-            Err(status) if status.code() == Code::Unimplemented => return false,
-            Err(_) => {}
+        let session = SessionId {
+            incarnation,
+            connection,
+        };
+        if let Ok(reply) = peers.has_session(session).await {
+            return !reply.incarnation_exists;
         }
     }
     true

@@ -1,6 +1,6 @@
 //! Writes the findings of the fault detector to the log (ADR 0015).
 
-use trellis_queue::{Feature, IncarnationView, LeaderCommand, Machine};
+use trellis_queue::{IncarnationView, LeaderCommand, Machine};
 use trellis_types::Timestamp;
 
 use super::{LeaderTask, ProposalKind};
@@ -56,17 +56,14 @@ impl LeaderTask {
     }
 }
 
-/// The commands that record `faults` in this group. Below level 4 a fault of one queue is recorded
-/// for all.
+/// The commands that record `faults` in this group.
 fn fault_commands(faults: &Faults, machine: &Machine) -> Vec<LeaderCommand> {
     if !machine.records_faults() {
         return Vec::new();
     }
-    let own = faults.queues.iter().filter(|name| machine.is_queue(name));
-    let commands: Vec<_> = own.cloned().map(LeaderCommand::RecordQueueFault).collect();
-    if faults.cluster || (!machine.has(Feature::QueueFaults) && !commands.is_empty()) {
-        vec![LeaderCommand::RecordFault]
-    } else {
-        commands
+    if faults.cluster {
+        return vec![LeaderCommand::RecordFault];
     }
+    let own = faults.queues.iter().filter(|name| machine.is_queue(name));
+    own.cloned().map(LeaderCommand::RecordQueueFault).collect()
 }

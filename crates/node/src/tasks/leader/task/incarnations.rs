@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use trellis_consensus::time;
-use trellis_queue::{Feature, LeaderCommand};
+use trellis_queue::LeaderCommand;
 use trellis_types::IncarnationId;
 
 use super::{LeaderTask, ProposalKind};
@@ -81,15 +81,10 @@ impl LeaderTask {
         let lease_expiry = self.leases.revoke(incarnation);
         // Suspend first, or the revoked jobs would go back to the same node's waiters.
         commands.push(LeaderCommand::SuspendIncarnation(incarnation));
-        if self
-            .consensus
-            .with_machine(|machine| machine.has(Feature::DeliveryLeases))
-        {
-            commands.push(LeaderCommand::RevokeReservations {
-                incarnation,
-                after: lease_expiry,
-            });
-        }
+        commands.push(LeaderCommand::RevokeReservations {
+            incarnation,
+            after: lease_expiry,
+        });
     }
 
     /// Lets the reservations of an incarnation that is about to end outlive it, so that its workers
@@ -102,11 +97,7 @@ impl LeaderTask {
         let age = self.liveness.age(incarnation, time::now());
         let settings = &self.context.settings;
         let keep_ms = settings.orphan_ms(&self.consensus.membership(), age.unwrap_or_default());
-        if keep_ms > 0
-            && self
-                .consensus
-                .with_machine(|machine| machine.has(Feature::OrphanedReservations))
-        {
+        if keep_ms > 0 {
             let until = self.next_timestamp().after_ms(keep_ms);
             commands.push(LeaderCommand::OrphanReservations { incarnation, until });
         }

@@ -1,5 +1,4 @@
-//! Delivers an ordered key's ready messages in order of arrival, regardless of priority, from
-//! feature level 3 (ADR 0016).
+//! Delivers an ordered key's ready messages in order of arrival, regardless of priority (ADR 0016).
 
 use trellis_types::{JobId, Timestamp};
 
@@ -11,8 +10,8 @@ use crate::{
 
 impl Machine {
     /// Returns whether the queue delivers each key's messages in order of arrival, which requires
-    /// ordered keys and feature level 3.
-    pub(super) fn is_fifo(&self, tube: TubeId) -> bool {
+    /// ordered keys.
+    pub(crate) fn is_fifo(&self, tube: TubeId) -> bool {
         self.has(Feature::ArrivalOrder)
             && self
                 .managed(tube)

@@ -1,9 +1,9 @@
 //! Bulk commands, which delete, retry, redrive or move many messages in one step (ADR 0016).
 //!
 //! The caller selects messages with a read, and sends their IDs together with a cutoff. Because
-//! they can change in between, the state machine checks each one again. From feature level 3, a
-//! retry, redrive or move keeps the order of arrival, and is refused as a whole if the messages do
-//! not fit into their targets.
+//! they can change in between, the state machine checks each one again. A retry, redrive or move
+//! keeps the order of arrival, and is refused as a whole if the messages do not fit into their
+//! targets.
 
 use std::collections::BTreeMap;
 
@@ -129,9 +129,9 @@ impl Machine {
             })
     }
 
-    /// Returns the source queue of a dead letter, if it exists and is not closed. From feature
-    /// level 4, a recreated queue of the same name counts as the source.
-    fn redrive_target(&self, id: JobId) -> Option<TubeId> {
+    /// Returns the source queue of a dead letter, if it exists and is not closed. A recreated queue
+    /// of the same name counts as the source.
+    pub(crate) fn redrive_target(&self, id: JobId) -> Option<TubeId> {
         let source = if self.has(Feature::RedriveByName) {
             self.queue_named(&self.attributes.get(&id)?.dead_letter.as_ref()?.queue)?
         } else {
@@ -154,8 +154,7 @@ impl Machine {
             BulkOperation::Delete { include_in_flight } if is_in_flight && !include_in_flight => {
                 false
             }
-            // From feature level 3, a dead letter that is in flight in another queue is left to
-            // that queue's workers.
+            // A dead letter that is in flight in another queue is left to that queue's workers.
             BulkOperation::Delete { .. }
                 if is_in_flight
                     && self.has(Feature::DeadLetterOwnership)

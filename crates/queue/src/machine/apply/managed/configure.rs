@@ -52,8 +52,8 @@ impl Machine {
         let jobs = existing
             .and_then(|tube| self.tubes.get(tube))
             .map_or(0, |tube| tube.job_count());
-        // From feature level 4, a converted job reserves its memory when it first fails. Otherwise
-        // the tubes that most need a limit could not get one.
+        // A converted job reserves its memory when it first fails. Otherwise the tubes that most
+        // need a limit could not get one.
         let (failure_bytes, backlog) = if is_new && !self.has(Feature::LazyConversion) {
             (jobs.saturating_mul(FAILURE_BYTES), 0)
         } else {
@@ -74,7 +74,7 @@ impl Machine {
     /// Creates a queue, converts a tube to one, or replaces a queue's configuration.
     ///
     /// The messages stay where they are. Changing the per-key policy or enabling retention takes
-    /// time that grows with the backlog. From feature level 5, this does only the first step.
+    /// time that grows with the backlog. This does only the first step.
     pub(crate) fn set_queue(&mut self, command: &SetQueue, out: &mut Outcome) -> ManagedReply {
         let (size_before, size) = match self.check_set_queue(command) {
             Ok(sizes) => sizes,
@@ -160,7 +160,7 @@ impl Machine {
             }
         }
         self.update_shared_turn(tube);
-        self.schedule_retention_check(tube);
+        self.schedule_sampled_retention(tube);
         self.reindex_ages(tube, out);
         if self.reindexing_of(tube).steps == 0 {
             self.reindex_step(tube, limits::REINDEXED_PER_STEP_MAX);
@@ -170,8 +170,8 @@ impl Machine {
         ManagedReply::QueueSet { version }
     }
 
-    /// Removes the settings that the current feature level does not support, because older nodes
-    /// would ignore them.
+    /// Removes the settings that the current feature level does not support, as the releases of
+    /// that level did.
     fn policy_at_current_level(&self, policy: &Policy) -> Policy {
         let mut policy = policy.clone();
         policy.restrict_to(self.meta.feature_level);

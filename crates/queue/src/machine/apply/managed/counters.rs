@@ -80,7 +80,7 @@ impl Machine {
 
     /// Allocates an order number that is above the queue's earlier allocations and above the IDs of
     /// all existing jobs.
-    pub(super) fn next_order(&mut self, tube: TubeId) -> u64 {
+    pub(crate) fn next_order(&mut self, tube: TubeId) -> u64 {
         let next_job = self.meta.next_job;
         self.mark_dirty(Key::Counters(tube));
         let Some(managed) = self.managed_mut(tube) else {

@@ -7,7 +7,7 @@
 //! record.
 //!
 //! Lookups ignore an expired record, so it can be removed lazily. Sends and pulls remove a few, as
-//! do puts when memory is full. From feature level 4, a timer removes the rest.
+//! do puts when memory is full. A timer removes the rest.
 
 use trellis_types::Timestamp;
 
@@ -63,8 +63,7 @@ impl Machine {
         }
     }
 
-    /// Returns when the timer next removes an expired record. Below feature level 4 there is no
-    /// timer, and only commands remove them.
+    /// Returns when the timer next removes an expired record.
     pub(crate) fn next_dedup_sweep(&self) -> Option<Timestamp> {
         if !self.has(Feature::DedupSweep) {
             return None;
@@ -91,9 +90,8 @@ impl Machine {
 
     /// Returns the key of a request's deduplication record, and the request's fingerprint.
     ///
-    /// From feature level 3, idempotency keys are scoped to their caller. An existing record under
-    /// the unscoped key still matches until it expires, so that a retry across the upgrade is
-    /// recognized.
+    /// Idempotency keys are scoped to their caller. An existing record under the unscoped key still
+    /// matches until it expires, so that a retry across the upgrade is recognized.
     pub(super) fn request_dedup_key(
         &self,
         tube: TubeId,

@@ -1,5 +1,5 @@
-//! Enforces retention from feature level 4: no message is delivered after its retention period, and
-//! an expired one is discarded promptly.
+//! Enforces retention: no message is delivered after its retention period, and an expired one is
+//! discarded promptly.
 //!
 //! A queue with a retention period indexes its waiting messages, meaning all that are not in
 //! flight, by the start of that period. It has one timer, for the oldest. A log entry fires a
@@ -40,8 +40,7 @@ impl Machine {
         })
     }
 
-    /// Returns whether a message has exceeded its retention period. Always false below feature
-    /// level 4.
+    /// Returns whether a message has exceeded its retention period.
     pub(crate) fn is_expired(&self, job: JobId) -> bool {
         let end = || {
             let retention = self.retention_of(self.jobs.get(job)?.tube)?;

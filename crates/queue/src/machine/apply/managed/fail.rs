@@ -172,8 +172,8 @@ impl Machine {
                 self.remove_job(id);
             }
             Some(ExhaustedAction::Bury) | None => {
-                // From feature level 3, a dead letter from another queue keeps its original source,
-                // so that it can still be redriven.
+                // A dead letter from another queue keeps its original source, so that it can still
+                // be redriven.
                 if !self.has(Feature::DeadLetterOwnership)
                     || self
                         .dead_letter_source(id)
@@ -191,7 +191,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn report_discard(&self, id: JobId, reason: DiscardReason, out: &mut Outcome) {
+    pub(crate) fn report_discard(&self, id: JobId, reason: DiscardReason, out: &mut Outcome) {
         let tube = self.jobs.get(id).and_then(|job| self.tubes.get(job.tube));
         out.discarded
             .extend(tube.map(|tube| (tube.name.clone(), id, reason)));
@@ -248,7 +248,7 @@ impl Machine {
             job.order = order;
             job.ttr = ttr;
         });
-        self.schedule_retention_check(target);
+        self.schedule_sampled_retention(target);
         self.dispatch_returned(target, out);
         self.remove_tube_if_unused(source);
     }

@@ -184,8 +184,8 @@ impl Machine {
 
     /// Records a late report or a resolution of a job whose exit is in the segment `number`.
     ///
-    /// From feature level 7, the event goes into that segment, so that it cannot be deleted before
-    /// the exit. It is added at once, because this entry may still evict the segment.
+    /// The event goes into that segment, so that it cannot be deleted before the exit. It is added
+    /// at once, because this entry may still evict the segment.
     pub(super) fn record_with_exit(
         &mut self,
         tube: TubeId,

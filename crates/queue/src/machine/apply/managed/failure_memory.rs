@@ -2,8 +2,8 @@
 //!
 //! A message normally reserves this memory on arrival, because a failure that could not be stored
 //! would not count against the retry limit. Some jobs *defer* the reservation until they first get
-//! attributes: those that were in a tube when it became a queue and, from feature level 6, those in
-//! a queue with no retry limit and no retry delay.
+//! attributes: those that were in a tube when it became a queue, and those in a queue with no retry
+//! limit and no retry delay.
 
 use trellis_types::JobId;
 

@@ -1,10 +1,10 @@
 //! Decides whether a timeout or a broken connection counts as a failure of the message (ADR 0015).
 //!
 //! The cause may be a cluster fault rather than the worker, and counting it could drop a message on
-//! its last attempt. From feature level 3, a fault is therefore recorded by saving the next
-//! sequence number in `fault_sequence`, for the whole cluster or, from level 4, for one queue. A
-//! reservation with a lower sequence number overlapped the fault. It is *excused*: if it is
-//! abandoned, its message becomes ready without a failure.
+//! its last attempt. A fault is therefore recorded by saving the next sequence number in
+//! `fault_sequence`, for the whole cluster or for one queue. A reservation with a lower sequence
+//! number overlapped the fault. It is *excused*: if it is abandoned, its message becomes ready
+//! without a failure.
 //!
 //! The leader notices a fault only after it has begun, possibly after a deadline. A delivery
 //! therefore times out only once the leader has confirmed that it has recorded all faults up to
@@ -123,8 +123,8 @@ impl Machine {
         self.fail_delivery(id, Failure { delay_ms: 0, error }, update, out);
     }
 
-    /// Returns the timer index for this tube's reservations. From feature level 3, queues have
-    /// their own, because their timeouts need the leader's confirmation.
+    /// Returns the timer index for this tube's reservations. Queues have their own, because their
+    /// timeouts need the leader's confirmation.
     pub(crate) fn deadline_index(&mut self, tube: TubeId) -> &mut BTreeSet<(Timestamp, JobId)> {
         if self.is_queue_with(tube, Feature::ExcusedFaults) {
             &mut self.timers.delivery_timeouts
@@ -135,7 +135,7 @@ impl Machine {
 
     /// Moves deadlines to the right timer index after a tube has become a queue or the feature
     /// level has risen.
-    pub(super) fn reindex_deadlines(&mut self) {
+    pub(crate) fn reindex_deadlines(&mut self) {
         for (at, job) in std::mem::take(&mut self.timers.ttr) {
             if let Some(tube) = self.jobs.get(job).map(|job| job.tube) {
                 self.deadline_index(tube).insert((at, job));

@@ -232,9 +232,9 @@ impl Machine {
     /// Stores the cluster ID. If the ID has changed, marks each queue's history as having a gap,
     /// because a restored or recovered cluster may lack the last records of the old one.
     ///
-    /// From feature level 6, a new cluster's first ID marks no gap. Before a failed job is retried,
-    /// history must show that it has not run again, and a gap would make that impossible for jobs
-    /// that failed in the cluster's first second.
+    /// A new cluster's first ID marks no gap. Before a failed job is retried, history must show
+    /// that it has not run again, and a gap would make that impossible for jobs that failed in the
+    /// cluster's first second.
     pub(crate) fn set_history_cluster_id(&mut self, cluster: u64) {
         if !self.has(Feature::MessageHistory) {
             return;

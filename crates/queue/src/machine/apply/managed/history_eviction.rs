@@ -1,7 +1,7 @@
 //! Keeps message history within its age limits, its size limit and the disk budget (ADR 0019).
 //!
-//! From feature level 7, the unresolved failed jobs of an evicted segment move to a *retained*
-//! segment, so that successes go first (ADR 0040).
+//! The unresolved failed jobs of an evicted segment move to a *retained* segment, so that successes
+//! go first (ADR 0040).
 
 use trellis_types::Timestamp;
 

@@ -170,10 +170,9 @@ impl Machine {
     /// Counts a new job in its queue's totals, and returns its order number, which sorts it among
     /// the jobs of equal priority.
     ///
-    /// The number is `new_job.order` if set, and normally the job's ID otherwise. From feature
-    /// level 3, the queue allocates a higher number if its numbering has already reached that ID,
-    /// so that the job sorts last. Below level 3, it allocates one for a keyless message in a fair
-    /// queue.
+    /// The number is `new_job.order` if set, and normally the job's ID otherwise. The queue
+    /// allocates a higher number if its numbering has already reached that ID, so that the job
+    /// sorts last.
     pub(crate) fn on_job_inserted(
         &mut self,
         job: JobId,
@@ -210,7 +209,7 @@ impl Machine {
                 0
             };
         }
-        self.schedule_retention_check(tube);
+        self.schedule_sampled_retention(tube);
         match order {
             Some(order) => order,
             None if needs_number => self.next_order(tube),

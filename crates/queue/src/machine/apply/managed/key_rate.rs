@@ -1,4 +1,4 @@
-//! The rate limit of each key, from feature level 5 (ADR 0030).
+//! The rate limit of each key (ADR 0030).
 //!
 //! A key's token bucket must last until it is full again, even if the key has no messages.
 //! Otherwise a producer that sends one at a time would never be limited. The bucket is therefore

@@ -1,5 +1,4 @@
-//! Records each queue's latest failure, from feature level 4, so that all nodes report the same
-//! status.
+//! Records each queue's latest failure, so that all nodes report the same status.
 
 use std::sync::Arc;
 

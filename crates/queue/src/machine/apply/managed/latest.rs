@@ -1,9 +1,9 @@
-//! The deduplication mode `latest`, from feature level 5 (ADR 0030).
+//! The deduplication mode `latest` (ADR 0030).
 //!
 //! A message is *pending* from its send until its first delivery. A new message with the same
-//! deduplication ID replaces the pending message, and inherits its place and its due time. From
-//! feature level 6, the new message also inherits its age. If the order of a key would make the
-//! replacement run late, both messages are kept instead (ADR 0034).
+//! deduplication ID replaces the pending message, and inherits its place and its due time. The new
+//! message also inherits its age. If the order of a key would make the replacement run late, both
+//! messages are kept instead (ADR 0034).
 
 use trellis_types::{JobId, Priority, Timestamp};
 
@@ -11,27 +11,27 @@ use crate::{
     Feature, TubeId,
     machine::{
         Machine,
-        state::{PackedState, ReadyKey, sizes::attribute_bytes},
+        state::{PackedState, sizes::attribute_bytes},
     },
     managed::{Chain, DedupMode, DedupRecord, ExitReason, Message},
 };
 
 /// A pending message that is about to be replaced.
 #[derive(Clone, Copy)]
-pub(super) struct Pending {
-    pub(super) job: JobId,
+pub(crate) struct Pending {
+    pub(crate) job: JobId,
     pub(super) body_bytes: u32,
     pub(super) attribute_bytes: u64,
-    pub(super) has_same_key: bool,
+    pub(crate) has_same_key: bool,
     /// The order number that the replacement keeps, or `None` if it goes to the back.
-    pub(super) order: Option<u64>,
+    pub(crate) order: Option<u64>,
     /// When the message began to wait for a worker, or `None` if it is not due yet.
     pub(super) ready_since: Option<Timestamp>,
     /// The state passed on to a message that replaces this one: the ID and send time of the
     /// original message, and any older message that the replacement must not overtake.
-    pub(super) chain: Chain,
+    pub(crate) chain: Chain,
     /// When the message's delay ends, or the current time if the message is ready.
-    due: Timestamp,
+    pub(crate) due: Timestamp,
 }
 
 impl Machine {
@@ -114,22 +114,6 @@ impl Machine {
         (!goes_to_the_back || may_go_to_the_back).then_some(delay_ms)
     }
 
-    /// Returns the delay of a message in the mode `latest` below feature level 6.
-    pub(super) fn debounced_delay_ms(
-        &self,
-        delay_ms: u64,
-        max_wait_ms: u64,
-        old: Option<Pending>,
-    ) -> u64 {
-        let now = self.meta.now;
-        match old {
-            Some(old) if max_wait_ms == 0 || old.due <= now => old.due.ms_since(now),
-            Some(old) => delay_ms.min(old.chain.first_sent.after_ms(max_wait_ms).ms_since(now)),
-            None if max_wait_ms == 0 => delay_ms,
-            None => delay_ms.min(max_wait_ms),
-        }
-    }
-
     /// Removes `old` in favor of the message `new`, which must be created with `priority` before
     /// the heads are next refreshed.
     pub(super) fn remove_replaced(
@@ -144,29 +128,8 @@ impl Machine {
         self.remove_job(old.job);
         // The key that the old message leaves may have a new head.
         self.queues_to_dispatch.insert(tube);
-        if self.has(Feature::KeptTurns) {
-            return;
-        }
-
-        // In a fair queue, a new head gets a new turn, so frequent replacements would starve the
-        // key. The current turn therefore passes to the message that is now its first.
-        let next = group
-            .filter(|_| old.order.is_none())
-            .and_then(|id| self.eligible_head(id));
-        let (priority, job) = next.map_or((priority, new), |next| (next.priority, next.job));
-        let group = group.and_then(|id| self.message_groups.get_mut(&id));
-        let managed = (self.tubes.get_mut(tube)).and_then(|tube| tube.managed.as_deref_mut());
-        if let Some(managed) = managed.filter(|_| old.has_same_key) {
-            let head = group.map_or(&mut managed.unkeyed_head, |group| &mut group.head);
-            if let Some(before) = head.filter(|head| head.job == old.job) {
-                let after = Some(ReadyKey {
-                    priority,
-                    job,
-                    ..before
-                });
-                *head = after;
-                managed.replace_head(Some(before), after);
-            }
+        if !self.has(Feature::KeptTurns) {
+            self.pass_turn_to_replacement(tube, group, old, new, priority);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Every replica must refuse the same commands, so memory is estimated from the state instead of
 //! measured, with the sizes in `state::sizes`. The limit is the job limit times
-//! [`JOB_MEMORY_BYTES`]. Below feature level 3, the limit applies to a count of items instead.
+//! [`JOB_MEMORY_BYTES`].
 //!
 //! The total is not stored in a row. It is updated with each change, and recounted on loading.
 
@@ -42,32 +42,27 @@ pub(crate) enum MemoryPurpose {
 }
 
 impl Machine {
-    /// Returns whether `extra_bytes` fit within the limit and the headroom for `purpose`. Always
-    /// true below feature level 3, which counts items instead.
+    /// Returns whether `extra_bytes` fit within the limit and the headroom for `purpose`.
     pub(super) fn has_free_bytes(&self, extra_bytes: u64, purpose: MemoryPurpose) -> bool {
+        if !self.has(Feature::MemoryAccounting) {
+            return true;
+        }
         let limit = self.memory_bytes_max();
         let headroom = match purpose {
             MemoryPurpose::Growth => 0,
             MemoryPurpose::Statistics => limit / 32,
             MemoryPurpose::Delivery => limit / 16,
         };
-        !self.has(Feature::MemoryAccounting)
-            || extra_bytes == 0
+        extra_bytes == 0
             || self.memory_bytes().saturating_add(extra_bytes) <= limit.saturating_add(headroom)
     }
 
-    /// Like [`Self::has_free_bytes`], but below feature level 3 it checks `items` against the job
-    /// limit.
+    /// Like [`Self::has_free_bytes`]. Only the replay of an old log uses `items`.
     pub(super) fn has_memory(&self, items: u64, bytes: u64, purpose: MemoryPurpose) -> bool {
-        let used = self
-            .jobs
-            .len()
-            .saturating_add(self.counts.extra_job_equivalents);
-        if self.has(Feature::MemoryAccounting) {
-            self.has_free_bytes(bytes, purpose)
-        } else {
-            used.saturating_add(items) < self.meta.jobs_max
+        if !self.has(Feature::MemoryAccounting) {
+            return self.has_room_for_items(items);
         }
+        self.has_free_bytes(bytes, purpose)
     }
 
     /// Returns whether a queue or document may change to the new size. Small changes may use the

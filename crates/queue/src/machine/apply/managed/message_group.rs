@@ -6,10 +6,9 @@
 //! ordered, none in backoff, and if it is not at its rate limit. `reserve` and pulls therefore need
 //! not check these rules.
 //!
-//! In a fair queue, each new head is sorted by a newly allocated order number instead of its own.
-//! That puts the key behind the other heads of the same priority, so the keys are served
-//! round-robin. From feature level 5, the number of the key's messages in flight sorts before that.
-//! From level 6, a key keeps its number [until a delivery](super::turns), even if its head changes.
+//! In a fair queue, a head is sorted by the number of its key's messages in flight, and then by the
+//! key's [turn](super::turns) instead of its own order number. The keys are thus served
+//! round-robin.
 //!
 //! Heads are updated lazily. A state change only marks the message group as changed, and
 //! [`Machine::refresh_heads`] must run before the heads are used. It also removes message groups
@@ -84,7 +83,7 @@ impl Machine {
 
     /// Marks all message groups of a queue as changed, because the rules that select their heads
     /// have changed.
-    pub(super) fn invalidate_all_heads(&mut self, tube: TubeId) {
+    pub(crate) fn invalidate_all_heads(&mut self, tube: TubeId) {
         let ids = self.managed(tube).map(|managed| {
             managed
                 .message_group_ids
@@ -121,21 +120,14 @@ impl Machine {
         };
         let fair = managed.per_key_of(id).fair;
         let first = self.eligible_head(id);
-        let is_same = match (head, first) {
-            // Below feature level 6, the key keeps its turn as long as its head is the same message
-            // with the same priority.
-            (Some(head), Some(first)) if fair && head.order == message_group.order => {
-                (head.priority, head.job) == (first.priority, first.job)
-            }
-            (head, first) => head == first && !(fair && first.is_some()),
-        };
         let old_turn = message_group.order;
         let keeps_turn = fair && message_group.ready > 0;
-        let turn = match self.has(Feature::KeptTurns) {
-            true if keeps_turn => self.kept_turn(tube, old_turn, first.is_some()),
-            false if is_same => old_turn,
-            false if fair && first.is_some() => self.next_order(tube),
-            _ => NO_TURN,
+        let turn = if !self.has(Feature::KeptTurns) {
+            self.turn_by_head(tube, head, first, old_turn, fair)
+        } else if keeps_turn {
+            self.kept_turn(tube, old_turn, first.is_some())
+        } else {
+            NO_TURN
         };
         if turn != old_turn {
             self.set_key_turn(id, turn);
@@ -174,21 +166,6 @@ impl Machine {
             (head.priority, head.in_flight, first_job)
         });
         managed.key_index.update(id, group, &per_key, age);
-    }
-
-    /// Marks the keys and shared turns with messages in flight as changed, because their heads sort
-    /// differently from feature level 5.
-    pub(crate) fn invalidate_busy_heads(&mut self) {
-        for job in self.reservations.keys() {
-            let fair_queue = self
-                .queue_of(*job)
-                .filter(|tube| self.tubes.get(*tube).is_some_and(|tube| tube.shares_turn()));
-            match fair_queue.map(|tube| (tube, self.message_group_of(*job))) {
-                Some((_, Some(id))) => self.changed_message_groups.insert(id),
-                Some((tube, None)) => self.changed_shared_turns.insert(tube),
-                None => false,
-            };
-        }
     }
 
     /// Returns the message group's first ready message, with its own order number, or `None` if it

@@ -35,7 +35,7 @@ mod history_eviction;
 mod insert;
 mod key_rate;
 mod last_failure;
-mod latest;
+pub(super) mod latest;
 mod memory;
 mod message_group;
 mod provisional;
@@ -49,22 +49,11 @@ pub(super) mod settle;
 mod shared_turn;
 mod timeout;
 mod trailer;
-mod turns;
+pub(super) mod turns;
 
 use crate::{Outcome, machine::Machine};
 
 impl Machine {
-    /// Rebuilds the indexes that differ between feature levels 2 and 3.
-    pub(super) fn reindex_queues(&mut self) {
-        self.reindex_deadlines();
-        for tube in self.queue_ids.clone() {
-            self.update_shared_turn(tube);
-            if self.is_fifo(tube) {
-                self.invalidate_all_heads(tube);
-            }
-        }
-    }
-
     /// Finishes a command or timer. Discards the returned messages that have expired, serves the
     /// waiters of `queues_to_dispatch`, and updates the heads of message groups.
     pub(super) fn dispatch_pending_queues(&mut self, out: &mut Outcome) {

@@ -1,4 +1,4 @@
-//! Provisional leases, from feature level 5 (ADR 0025).
+//! Provisional leases (ADR 0025).
 //!
 //! A pull can be served after its node has failed, and nothing else would end its leases before
 //! their timeout. If there is no recent sign that the node will respond, a lease is therefore held

@@ -1,4 +1,4 @@
-//! The rules for SQS receipt handles whose delivery has ended, from feature level 4 (ADR 0020).
+//! The rules for SQS receipt handles whose delivery has ended (ADR 0020).
 //!
 //! SQS workers expect a handle to outlast its visibility timeout. Otherwise a job that takes longer
 //! than the timeout would be repeated forever, because each worker's delete arrives after the next

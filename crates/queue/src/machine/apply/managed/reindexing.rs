@@ -1,4 +1,4 @@
-//! Applies new settings to a queue's backlog in bounded steps, from feature level 5 (ADR 0028).
+//! Applies new settings to a queue's backlog in bounded steps (ADR 0028).
 //!
 //! Two settings need work for each message or key. A new retention period needs the index by age,
 //! and takes effect when that is complete. A new per-key policy needs new heads, and takes effect

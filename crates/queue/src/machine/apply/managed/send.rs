@@ -48,8 +48,8 @@ impl Machine {
             return ManagedReply::Refused(QueueError::MemoryFull);
         }
 
-        // From feature level 4, if a message of an ordered key is refused, the key's later messages
-        // in this request are too. Otherwise they would overtake its retry.
+        // If a message of an ordered key is refused, the key's later messages in this request are
+        // too. Otherwise they would overtake its retry.
         let keeps_order = self.has(Feature::OrderedRefusals) && self.is_fifo(tube);
         let mut refused_keys = BTreeMap::new();
         let mut outcomes = Vec::with_capacity(command.messages.len());

@@ -1,4 +1,4 @@
-//! The round-robin turn that messages without a key share in a fair queue, from feature level 3.
+//! The round-robin turn that messages without a key share in a fair queue.
 //!
 //! Only the first of these messages competes with the heads of the keys. They do not form a real
 //! message group, which would cost each of them an attributes row and subject them to the per-key
@@ -6,13 +6,13 @@
 
 use super::turns::NO_TURN;
 use crate::{
-    Feature, Key, TubeId,
+    Feature, TubeId,
     machine::{Machine, state::ReadyKey},
 };
 
 impl Machine {
-    /// Starts or ends the shared turn, as the policy and the feature level require.
-    pub(super) fn update_shared_turn(&mut self, id: TubeId) {
+    /// Starts or ends the shared turn, as the policy requires.
+    pub(crate) fn update_shared_turn(&mut self, id: TubeId) {
         let is_supported = self.has(Feature::SharedTurn);
         let Some(managed) = self.managed_mut(id) else {
             return;
@@ -25,28 +25,15 @@ impl Machine {
     }
 
     /// In a fair queue, all messages without a key share one round-robin position. This updates
-    /// which of them is delivered next. Below feature level 6, each change of that message moves
-    /// the position behind all keys of the same priority.
+    /// which of them is delivered next.
     pub(super) fn advance_shared_turn(&mut self, tube: TubeId) {
         let first = self.first_unkeyed(tube);
-        if self.has(Feature::KeptTurns) {
-            let order = first.map_or(NO_TURN, |head| self.kept_turn(tube, head.order, true));
-            self.set_shared_turn(tube, order);
-            return self.set_unkeyed_head(tube, first.map(|head| ReadyKey { order, ..head }));
+        if !self.has(Feature::KeptTurns) {
+            return self.advance_shared_turn_by_head(tube, first);
         }
-        let turn = |head: Option<ReadyKey>| head.map(|head| (head.priority, head.order, head.job));
-        if self
-            .managed(tube)
-            .is_none_or(|managed| turn(managed.unkeyed_head) == turn(first))
-        {
-            return self.set_unkeyed_head(tube, first);
-        }
-        self.mark_dirty(Key::Counters(tube));
-        let order = first.map_or(0, |_| self.next_order(tube));
-        if let Some(managed) = self.managed_mut(tube) {
-            managed.counters.unkeyed_order = order;
-        }
-        self.set_unkeyed_head(tube, self.first_unkeyed(tube));
+        let order = first.map_or(NO_TURN, |head| self.kept_turn(tube, head.order, true));
+        self.set_shared_turn(tube, order);
+        self.set_unkeyed_head(tube, first.map(|head| ReadyKey { order, ..head }));
     }
 
     /// Returns the first message of the shared turn, with the turn's order number instead of its

@@ -1,4 +1,4 @@
-//! Tracks the turns of the keys in a fair queue, from feature level 6 (ADR 0034).
+//! Tracks the turns of the keys in a fair queue (ADR 0034).
 //!
 //! A key's *turn* is the order number that gives its place in the round-robin. A delivery uses up
 //! the turn, which sends the key to the back. If the delivery reaches no worker, it is *refunded*:
@@ -10,7 +10,7 @@ use crate::{Feature, Key, TubeId, machine::Machine, managed::MessageGroupId};
 
 /// Marks a key that has no position in a fair queue's round-robin. When the key next has a
 /// deliverable message, it is placed behind all other keys.
-pub(super) const NO_TURN: u64 = 0;
+pub(crate) const NO_TURN: u64 = 0;
 const FIRST_TURN: u64 = 1;
 
 impl Machine {

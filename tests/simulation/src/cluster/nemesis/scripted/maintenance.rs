@@ -8,7 +8,6 @@ use trellis_checker::{
     workload::Profile,
 };
 use trellis_cluster::verify_rebuild_source;
-use trellis_queue::FEATURE_LEVEL;
 use trellis_testkit::recording::request_once;
 use trellis_types::{Priority, Seconds};
 
@@ -16,6 +15,7 @@ use super::{READY_TIMEOUT_MS, administer, three_node_world, wait_until_all_ready
 use crate::cluster::{
     damage::{damage_leader, expect_intact_leader},
     host::address,
+    old_data::all_wait_because,
     peer_network::SimNetwork,
     world::World,
 };
@@ -110,23 +110,56 @@ pub fn a_snapshot_that_is_requested_during_another_is_written() {
     assert!(is_written, "{:?} lacks index {applied}", snapshot(&world));
 }
 
-/// The last node of a rolling upgrade is asked before it has the reports of the others.
-pub fn an_upgrade_is_finished_at_a_node_that_has_just_restarted() {
+/// Starts the first two of three hosts on data of feature level `level`.
+fn start_two_at_level(level: u32) -> World {
+    trellis_consensus::run_blocking_inline();
     let mut world = three_node_world(1);
-    world.install_at_level(2).expect("an earlier level");
-    start_all(&mut world);
-    world.run_until(SETTLING_MS, |_| false);
-    let last = (world.leader().expect("a leader") + 1) % 3;
-    restart(&mut world, last);
-    let lacks_reports = world.run_until(READY_TIMEOUT_MS, |world| {
-        let upgrade = world.hosts[last].status().and_then(|status| status.upgrade);
-        upgrade.is_some_and(|upgrade| !upgrade.behind.is_empty())
-    });
-    assert!(lacks_reports, "the test proves nothing");
+    world.install_at_level(level).expect("an earlier level");
+    (0..2).for_each(|index| world.start(index));
+    world
+}
 
-    administer(&mut world, last, |node| async move {
-        node.cluster().finish_upgrade().await
+fn wait_until_two_are_ready(world: &mut World) {
+    let are_ready = world.run_until(READY_TIMEOUT_MS, |world| {
+        world.hosts[..2].iter().all(|host| host.is_ready())
     });
-    let status = world.hosts[last].status().expect("a node");
-    assert_eq!(status.feature_level, FEATURE_LEVEL);
+    assert!(are_ready, "{}", world.describe_nodes());
+    assert_eq!(world.violations, Vec::<String>::new());
+}
+
+/// The level cannot rise without the third member, and its removal must need no `--force`.
+pub fn old_data_is_served_after_a_lost_member_is_removed() {
+    let mut world = start_two_at_level(5);
+    let is_advised = all_wait_because(&mut world, "trellis member remove");
+    assert!(is_advised, "{}", world.describe_nodes());
+
+    let lost = world.hosts[2].name.clone();
+    let follower = 1 - world.leader().expect("a leader");
+    administer(&mut world, follower, |node| async move {
+        node.cluster().remove_member(&lost, false).await
+    });
+    wait_until_two_are_ready(&mut world);
+}
+
+/// A member that drains may be about to return with a version that lacks the level.
+pub fn the_level_does_not_rise_while_a_member_is_draining() {
+    let mut world = start_two_at_level(5);
+    assert!(all_wait_because(&mut world, "is unreachable"));
+    let draining = 1 - world.leader().expect("a leader");
+    world.hosts[draining].spawn(|node| async move { node.cluster().drain().await });
+    world.start(2);
+    let reason = format!("{} is draining: restart it", world.hosts[draining].name);
+    assert!(
+        all_wait_because(&mut world, &reason),
+        "{}",
+        world.describe_nodes()
+    );
+
+    restart(&mut world, draining);
+    wait_until_all_ready(&mut world);
+}
+
+/// The node that formed the cluster has failed before it could set the level, or report its own.
+pub fn a_new_cluster_serves_without_a_member_that_has_never_reported() {
+    wait_until_two_are_ready(&mut start_two_at_level(0));
 }
