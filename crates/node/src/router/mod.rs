@@ -46,7 +46,7 @@ use trellis_wire::beanstalk::Request;
 
 use self::{
     gather::PartialReplies,
-    pending::{Confirmation, MultiGroupReserve, ReservePhase},
+    pending::{Confirmation, MultiGroupReserve},
 };
 use crate::{
     ClientRights, CloseReason, PutTarget, SessionReply, SessionRequest, TubeRefChange, WriteTag,
@@ -462,13 +462,7 @@ impl Router {
         let first = self.slots.front();
         let timers = match first.map(|slot| (slot, &slot.state)) {
             Some((_, RouteState::Gathering(replies))) => [Some(replies.deadline), None],
-            Some((_, RouteState::Reserving(reserve))) => match reserve.phase {
-                ReservePhase::Waiting(until) => [Some(until), reserve.pause.map(|(_, end)| end)],
-                ReservePhase::Polling | ReservePhase::Reserving(_) => {
-                    let fails_at = reserve.expired_at.map(|at| at + self.group_timeout);
-                    [fails_at, reserve.pause.map(|(_, end)| end)]
-                }
-            },
+            Some((_, RouteState::Reserving(reserve))) => reserve.deadlines(self.group_timeout),
             Some((_, RouteState::Confirming(job))) => [Some(job.next_poll), None],
             Some((slot, RouteState::Sent(group))) => [self.give_up_at(slot, *group), None],
             _ => [None, None],

@@ -27,6 +27,9 @@ pub(super) struct MultiGroupReserve {
     pub(super) expired_at: Option<Instant>,
     /// The length and the end of the latest pause, during which no group is polled.
     pub(super) pause: Option<(Duration, Instant)>,
+    /// When the reply is due because a draining node has refused the reserve. A pause that begins
+    /// earlier ends by then.
+    pub(super) refusal_due_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +53,20 @@ impl MultiGroupReserve {
 
     pub(super) fn is_paused(&self, now: Instant) -> bool {
         self.pause.is_some_and(|(_, end)| now < end)
+    }
+
+    /// Returns when the reserve will have waited too long for a group, if it has expired.
+    pub(super) fn fails_at(&self, group_timeout: Duration) -> Option<Instant> {
+        Some(self.expired_at? + group_timeout)
+    }
+
+    /// Returns the times at which the reserve can take its next step without any event.
+    pub(super) fn deadlines(&self, group_timeout: Duration) -> [Option<Instant>; 2] {
+        let end_of_phase = match self.phase {
+            ReservePhase::Waiting(until) => Some(until),
+            ReservePhase::Polling | ReservePhase::Reserving(_) => self.fails_at(group_timeout),
+        };
+        [end_of_phase, self.pause.map(|(_, end)| end)]
     }
 
     pub(super) fn missing(&self) -> impl Iterator<Item = GroupId> {
@@ -84,7 +101,11 @@ impl MultiGroupReserve {
             }
             _ => Duration::ZERO,
         };
-        self.pause = Some((length, now + length));
+        let end = match self.refusal_due_at {
+            Some(due_at) if now < due_at => due_at.min(now + length),
+            _ => now + length,
+        };
+        self.pause = Some((length, end));
     }
 }
 

@@ -41,6 +41,7 @@ impl Router {
             outdated_poll: self.last_poll_number,
             expired_at: None,
             pause: None,
+            refusal_due_at: None,
         })
     }
 
@@ -58,8 +59,8 @@ impl Router {
             reserve.start_round();
         }
         let is_overdue = reserve
-            .expired_at
-            .is_some_and(|at| at + self.group_timeout <= now);
+            .fails_at(self.group_timeout)
+            .is_some_and(|at| at <= now);
         match reserve.phase {
             ReservePhase::Reserving(group) if group == self.home || !is_overdue => return None,
             _ if is_overdue => return Some(RouteState::Done(SessionReply::InternalError)),
@@ -123,7 +124,11 @@ impl Router {
     }
 
     /// Returns the reply that ends the reserve although no group has a job, if it is due.
-    fn reply_without_job(&self, reserve: &MultiGroupReserve, now: Instant) -> Option<SessionReply> {
+    fn reply_without_job(
+        &self,
+        reserve: &mut MultiGroupReserve,
+        now: Instant,
+    ) -> Option<SessionReply> {
         if reserve.responses().any(|(_, result)| result.deadline_soon) {
             return Some(SessionReply::DeadlineSoon);
         }
@@ -132,9 +137,13 @@ impl Router {
             let is_refused = reserve
                 .responses()
                 .any(|(_, result)| result.refuses_reserves);
+            if !is_refused {
+                return None;
+            }
             let (reply, delay) = refused_reserve_reply(&self.slots[0].request)?;
-            let is_reply_due = self.slots[0].started_at? + delay <= now;
-            return (is_refused && is_reply_due).then_some(reply);
+            let due_at = self.slots[0].started_at? + delay;
+            reserve.refusal_due_at = Some(due_at);
+            return (due_at <= now).then_some(reply);
         }
         // In a newer table, a tube may have moved from an empty group to one that was not polled.
         if reserve

@@ -144,6 +144,19 @@ fn a_worker_with_a_job_on_a_draining_relay_gets_the_same_replies_with_one_group_
 }
 
 #[test]
+fn a_reserve_that_a_draining_relay_refuses_is_answered_after_exactly_one_second() {
+    let (mut fixture, worker) = worker_of(TWO_GROUPS, 1);
+    fixture.send(worker, [Request::Reserve]);
+    fixture.take_replies(worker);
+    fixture.drain_relay();
+    fixture.send(worker, [reserve_for(60)]);
+    fixture.pass(950);
+    assert_eq!(fixture.take_replies(worker), [""; 0]);
+    fixture.pass(50);
+    assert_eq!(fixture.take_replies(worker), ["TimedOut"]);
+}
+
+#[test]
 fn list_tubes_asks_another_node_if_the_relay_drains() {
     let (mut fixture, _) = worker_of(ONE_GROUP, 1);
     let client = fixture.connect();
