@@ -55,7 +55,7 @@ pub use boot::{BootParts, boot, boot_with};
 pub use clock::{ClockReading, ClusterClock};
 pub use data_plane::{
     DataPlane, DataPlaneParts, DrainGuard, LeaderCommandError, OpenRequest, ProxyStatus,
-    SubmitError,
+    SubmitError, UndeliveredLeases,
 };
 pub use environment::{Environment, WallClock};
 pub use groups::{

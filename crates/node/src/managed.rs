@@ -13,7 +13,7 @@ use trellis_queue::{
 };
 use trellis_types::{JobId, Seconds, TubeName};
 
-use crate::{DataPlane, DeliveredMessage, SessionReply, SubmitError, Worker};
+use crate::{DataPlane, DeliveredMessage, SessionReply, SubmitError, UndeliveredLeases, Worker};
 
 /// The reason why a managed command failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -173,6 +173,15 @@ impl DataPlane {
     /// Executes one command. Dropping the future cancels a pull, as with [`Self::submit`].
     pub async fn execute<C: ManagedCommand>(&self, command: C) -> Result<C::Reply, CommandError> {
         C::result(self.submit(command.into_command()).await)
+    }
+
+    /// Executes a pull whose leases are released unless the caller delivers them.
+    pub async fn lease(
+        &self,
+        pull: PullCommand,
+    ) -> Result<(Vec<DeliveredMessage>, UndeliveredLeases), CommandError> {
+        let (reply, leases) = self.submit_with_leases(pull.into_command()).await?;
+        Ok((PullCommand::result(Ok(reply))?, leases))
     }
 }
 

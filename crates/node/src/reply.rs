@@ -177,6 +177,15 @@ pub struct DeliveredMessage {
     pub replayed: bool,
 }
 
+impl DeliveredMessage {
+    /// Returns the queue of a pull's messages, and each with its attempt number.
+    pub(crate) fn leases(delivered: &[Self]) -> Option<(TubeName, Vec<(JobId, u32)>)> {
+        let queue = delivered.first()?.message.queue.clone();
+        let lease = |item: &Self| (item.message.job, item.message.attempt);
+        Some((queue, delivered.iter().map(lease).collect()))
+    }
+}
+
 /// The values of `stats-tube` (protocol 7.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TubeStats {

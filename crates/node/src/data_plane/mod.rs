@@ -15,6 +15,7 @@ mod requests;
 mod shares;
 mod slow;
 pub(crate) mod submit;
+mod undelivered;
 
 use std::{
     io,
@@ -54,6 +55,7 @@ pub use connect::ProxyStatus;
 pub use drain::DrainGuard;
 pub use requests::OpenRequest;
 pub use submit::SubmitError;
+pub use undelivered::UndeliveredLeases;
 
 /// A handle to the half of a node that serves clients: its sessions, its stream to the leader, and
 /// the leader task while it leads.

@@ -1,14 +1,17 @@
 //! Executes single commands and read barriers for callers without a connection, such as the HTTP
 //! and SQS frontends. Each command gets a temporary session.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use trellis_queue::Command;
-use trellis_types::{JobId, Seconds, Timestamp, TubeName};
+use trellis_types::{Seconds, Timestamp};
 
-use super::DataPlane;
+use super::{DataPlane, UndeliveredLeases};
 use crate::{
     CloseReason, OpenSessionError, ReplySink, Session, SessionReply, SessionRequest,
     reply_queue::ReplyQueue, session::SessionKind, tasks::read_index::read_index,
@@ -43,45 +46,59 @@ impl DataPlane {
     /// leased to the pull are released. If it has an idempotency key, they stay leased, so that a
     /// retry receives them.
     pub async fn submit(&self, command: Command) -> Result<SessionReply, SubmitError> {
+        let (reply, leases) = self.submit_with_leases(command).await?;
+        leases.disarm();
+        Ok(reply)
+    }
+
+    /// Like [`Self::submit`], but the leases of a pull are also released if the caller drops them.
+    pub(crate) async fn submit_with_leases(
+        &self,
+        command: Command,
+    ) -> Result<(SessionReply, UndeliveredLeases), SubmitError> {
         let wait = match &command {
             Command::Pull(pull) => pull.wait.unwrap_or(Seconds(u32::MAX)),
             _ => Seconds(0),
         };
+        let is_pull = matches!(command, Command::Pull(_));
+        let request = SessionRequest::Command(Box::new(command));
+        // The session table owns the sink, which must not keep the node alive in return.
+        let releases_in = request
+            .is_unrepeatable_pull()
+            .then(|| Arc::downgrade(&self.0));
         let (sender, receiver) = oneshot::channel();
         let sender = Mutex::new(Some(sender));
         // Only the first event is passed on, and the caller may have stopped waiting for it.
-        let sink = Arc::new(CallbackSink(move |event| {
-            if let Some(sender) = sender.lock().take() {
-                let _ = sender.send(event);
-            }
+        let sink = Arc::new(CallbackSink(move |event: SinkEvent| {
+            let Some(sender) = sender.lock().take() else {
+                return;
+            };
+            let leases = match (&event, releases_in.as_ref().and_then(Weak::upgrade)) {
+                (Ok(SessionReply::Pulled(delivered)), Some(context)) => {
+                    UndeliveredLeases::of(&Self(context), delivered)
+                }
+                _ => UndeliveredLeases::default(),
+            };
+            let _ = sender.send((event, leases));
         }));
         let reply_queue = ReplyQueue::new(sink);
-        let id = self.0.with_sessions(|sessions| match command {
-            Command::Pull(_) if sessions.refuses_clients => Err(OpenSessionError::NotServing),
-            _ => sessions.open_session(SessionKind::Api, reply_queue.clone()),
+        let id = self.0.with_sessions(|sessions| {
+            if is_pull && sessions.refuses_clients {
+                return Err(OpenSessionError::NotServing);
+            }
+            sessions.open_session(SessionKind::Api, reply_queue.clone())
         })?;
         let session = Session::new(id, reply_queue, self.0.clone());
-        let request = SessionRequest::Command(Box::new(command));
-        let mut pending = PendingReply {
-            receiver: Some(receiver),
-            releases_in: request.is_unrepeatable_pull().then(|| self.clone()),
-        };
         session.submit(&mut vec![request]);
         // The state machine times out a blocked pull, but only while there is a majority. This
         // local timeout covers the other case.
         let timeout = Duration::from_secs(wait.0.into())
             + 2 * self.0.settings.commit_timeout
             + LATE_REPLY_TIMEOUT;
-        let event = tokio::time::timeout(timeout, pending.receive()).await;
-        to_submit_result(event.ok().flatten())
-    }
-
-    /// Returns messages to their queue without counting a failure. Each comes with the attempt
-    /// number of a lease that no client has received or can receive. The node keeps trying until
-    /// the release commits.
-    pub fn release_leases(&self, queue: TubeName, leases: Vec<(JobId, u32)>) {
-        self.0
-            .with_sessions(|sessions| sessions.release_leases(queue, leases));
+        let Ok(Ok((event, leases))) = tokio::time::timeout(timeout, receiver).await else {
+            return Err(SubmitError::OutcomeUnknown);
+        };
+        Ok((to_submit_result(Some(event))?, leases))
     }
 
     /// Returns the cluster time at which this node's delivery lease ends, which is shortly after
@@ -127,41 +144,6 @@ pub(crate) fn to_submit_result(event: Option<SinkEvent>) -> Result<SessionReply,
         Some(Ok(SessionReply::TimedOut)) => Ok(SessionReply::Pulled(Vec::new())),
         Some(Ok(reply)) => Ok(reply),
         Some(Err(_)) | None => Err(SubmitError::OutcomeUnknown),
-    }
-}
-
-/// The reply to a command of [`DataPlane::submit`]. If a reply with leases has left its session but
-/// is never read, dropping this releases them. The session table handles all earlier stages.
-struct PendingReply {
-    /// `None` once the reply has been read.
-    receiver: Option<oneshot::Receiver<SinkEvent>>,
-    /// Set for a pull without an idempotency key.
-    releases_in: Option<DataPlane>,
-}
-
-impl PendingReply {
-    async fn receive(&mut self) -> Option<SinkEvent> {
-        let event = self.receiver.as_mut()?.await;
-        self.receiver = None;
-        event.ok()
-    }
-}
-
-impl Drop for PendingReply {
-    fn drop(&mut self) {
-        if let Some(receiver) = self.receiver.take()
-            && let Some(data_plane) = self.releases_in.take()
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            // Another thread may be delivering the reply. The wait ends with the session.
-            runtime.spawn(async move {
-                if let Ok(Ok(SessionReply::Pulled(delivered))) = receiver.await {
-                    data_plane
-                        .0
-                        .with_sessions(|sessions| sessions.release_delivered(&delivered));
-                }
-            });
-        }
     }
 }
 

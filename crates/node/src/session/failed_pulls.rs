@@ -3,6 +3,7 @@
 //! A lease outlives its session. A pull that commits after its client has got an error would
 //! therefore hide its messages for their whole visibility timeout. The node releases them when it
 //! applies the pull, unless that has an idempotency key, with which a retry receives them.
+//! Once a reply has left its session, [`UndeliveredLeases`](crate::UndeliveredLeases) owns them.
 //!
 //! A release names the attempt, so it cannot end a later lease, however late or often it commits.
 
@@ -28,15 +29,6 @@ impl SessionTable {
         }
     }
 
-    /// Like [`Self::release_leases`], for the reply to a pull.
-    pub(crate) fn release_delivered(&mut self, delivered: &[DeliveredMessage]) {
-        let messages = delivered.iter().map(|delivered| &delivered.message);
-        let leases = messages.map(|message| (message.job, message.attempt));
-        if let Some(first) = delivered.first() {
-            self.release_leases(first.message.queue.clone(), leases.collect());
-        }
-    }
-
     fn submit_release(&mut self, release: PendingItem) {
         let (Phase::Open(_), PendingItem::ReleaseLeases(queue, leases)) = (self.phase, &release)
         else {
@@ -58,7 +50,9 @@ impl SessionTable {
         };
         match (&slot.state, self.phase) {
             (RequestState::AwaitingLease(SessionReply::Pulled(delivered), _), _) => {
-                self.release_delivered(delivered);
+                if let Some((queue, leases)) = DeliveredMessage::leases(delivered) {
+                    self.release_leases(queue, leases);
+                }
             }
             (RequestState::Submitted { .. } | RequestState::Blocked, Phase::Open(incarnation)) => {
                 self.failed_pulls.sessions.insert(SessionId {

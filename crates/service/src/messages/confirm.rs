@@ -3,11 +3,11 @@
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use trellis_api::{Code, Problem, fields::LeaseId};
-use trellis_node::DeliveredMessage;
+use trellis_node::{DeliveredMessage, UndeliveredLeases};
 use trellis_queue::managed::{Disposition, SettleOutcome};
 use trellis_types::{JobId, SessionId, TubeName};
 
-use super::leases::{ReleaseGuard, settle};
+use super::leases::settle;
 use crate::local::LocalQueues;
 
 /// Where a node that has forwarded a pull sends its [`Confirmation`]. The path is served only to
@@ -40,18 +40,19 @@ impl Confirmation {
     /// Confirms the leases. A client may receive them only if this returns `Ok(true)`; `Ok(false)`
     /// means that one has ended, and that the others will expire.
     pub async fn commit(self, local: &LocalQueues) -> Result<bool, Problem> {
-        let lease = |&(job, attempt)| LeaseId {
-            job: JobId(job),
-            attempt,
+        let leases = self.leases.into_iter();
+        let leases: Vec<_> = leases.map(|(job, attempt)| (JobId(job), attempt)).collect();
+        let confirm = |&(job, attempt)| (LeaseId { job, attempt }, Disposition::Confirm);
+        let items = leases.iter().map(confirm).collect();
+        let undelivered = if self.is_replayable {
+            UndeliveredLeases::default()
+        } else {
+            UndeliveredLeases::new(local.node()?.data_plane(), self.queue.clone(), leases)
         };
-        let leases: Vec<_> = self.leases.iter().map(lease).collect();
-        let items = leases.iter().map(|lease| (*lease, Disposition::Confirm));
-        let items = items.collect();
-        let guard = ReleaseGuard::new(local, &self.queue, leases, self.is_replayable);
         let result = settle(local, &self.queue, items).await;
         // After any other error nothing was confirmed, and another node may still succeed.
         if !matches!(&result, Err(problem) if problem.code() == Code::OutcomeUnknown) {
-            guard.disarm();
+            undelivered.disarm();
         }
         Ok(result?.first() == Some(&SettleOutcome::Applied))
     }

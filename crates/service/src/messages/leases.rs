@@ -145,48 +145,6 @@ pub struct NewLeases {
     pub confirmation: Option<Bytes>,
 }
 
-/// Releases leases unless it is disarmed, because their request has ended without delivering them.
-#[must_use]
-pub(super) struct ReleaseGuard<'a> {
-    local: &'a LocalQueues,
-    queue: &'a TubeName,
-    leases: Vec<LeaseId>,
-}
-
-impl<'a> ReleaseGuard<'a> {
-    /// Creates a guard. It does nothing if the pull `is_replayable`, because a retry may have
-    /// delivered the leases.
-    pub(super) fn new(
-        local: &'a LocalQueues,
-        queue: &'a TubeName,
-        leases: Vec<LeaseId>,
-        is_replayable: bool,
-    ) -> Self {
-        let leases = if is_replayable { Vec::new() } else { leases };
-        Self {
-            local,
-            queue,
-            leases,
-        }
-    }
-
-    pub(super) fn disarm(mut self) {
-        self.leases.clear();
-    }
-}
-
-impl Drop for ReleaseGuard<'_> {
-    fn drop(&mut self) {
-        if !self.leases.is_empty()
-            && let Ok(node) = self.local.node()
-        {
-            let leases = self.leases.iter().map(|lease| (lease.job, lease.attempt));
-            node.data_plane()
-                .release_leases(self.queue.clone(), leases.collect());
-        }
-    }
-}
-
 /// Reports an incident if a request fails or is canceled between the grant of its leases and its
 /// response. No worker has those leases, so their expiry must not count as a failure (ADR 0015).
 #[must_use]

@@ -17,15 +17,14 @@ use trellis_types::{Seconds, Timestamp, TubeName, limits};
 
 use super::{
     confirm::Confirmation,
-    leases::{
-        LeaseGuard, NewLeases, ReleaseGuard, check_consumer, lease_of, recheck_consumer, release,
-    },
+    leases::{LeaseGuard, NewLeases, check_consumer, lease_of, recheck_consumer, release},
     render::{self, read_content},
 };
 use crate::{
     auth::access::Caller,
     budget::Permit,
     context::{Context, Reply},
+    error::command_problem,
     idempotency::request_id,
     local::{LocalQueues, StateView},
 };
@@ -119,13 +118,12 @@ pub async fn pull_leases(
     let _waiting = (pull.wait != Some(Seconds(0)))
         .then(|| local.reserve_wait(caller))
         .transpose()?;
+    let data_plane = local.node()?.data_plane();
     // A later commit is no sign that this node will still see the result.
-    pull.provisional_after = Some(local.node()?.data_plane().delivery_lease_end());
+    pull.provisional_after = Some(data_plane.delivery_lease_end());
     let (queue, is_replayable) = (pull.tube.clone(), pull.idempotency_key.is_some());
     let worker = pull.worker.clone();
-    let delivered = local.execute(pull).await?;
-    let leases = delivered.iter().map(lease_of).collect();
-    let release_guard = ReleaseGuard::new(local, &queue, leases, is_replayable);
+    let (delivered, undelivered) = data_plane.lease(pull).await.map_err(command_problem)?;
     recheck_consumer(local, &queue, &delivered).await?;
     let guard = LeaseGuard::new(local, &queue, !delivered.is_empty());
     let confirmation = Confirmation::of(&delivered, is_replayable);
@@ -136,20 +134,19 @@ pub async fn pull_leases(
             leased.new_leases.confirmation = Some(encoded.into());
         } else if !confirmation.commit(local).await? {
             // The leases are still provisional, and end without counting as a receive.
-            release_guard.disarm();
+            undelivered.disarm();
             leased.messages.clear();
             leased.new_leases.leases.clear();
             leased.replayed = false;
             return Ok(leased);
         }
     }
-    let data_plane = local.node()?.data_plane();
     // A lease may have ended during the wait for memory or the disk.
     leased
         .messages
         .retain(|message| data_plane.is_in_flight(&message.view));
     guard.disarm();
-    release_guard.disarm();
+    undelivered.disarm();
     if let Some(worker) = worker {
         data_plane.record_pull(queue, worker);
     }
