@@ -219,20 +219,18 @@ fn a_node_moves_although_its_initial_members_have_the_old_address() {
 #[test]
 fn a_dead_node_is_replaced_by_one_with_another_name() {
     let mut nodes = Nodes::start(3);
-    let wait_for_member = |nodes: &Nodes, field: &str, text: &str| {
+    let wait_until_present = |nodes: &Nodes, present| {
         wait_until("the leader to detect the change", || {
             let leader = nodes.status(nodes.leader());
             let mut members = leader["members"].as_array().into_iter().flatten();
-            let noticed = members.any(|value| {
-                value["name"] == "trellis-2" && value[field].to_string().contains(text)
-            });
+            let noticed =
+                members.any(|value| value["name"] == "trellis-2" && value["present"] == present);
             if noticed { Ok(()) } else { Err(leader) }
         });
     };
-    wait_for_member(&nodes, "present", "true");
+    wait_until_present(&nodes, true);
     nodes.kill(2);
-    // Until its next hello, the leader may still go by one that the node answered while starting.
-    wait_for_member(&nodes, "why_absent", "refused");
+    wait_until_present(&nodes, false);
     nodes.list_initial_members = false;
     nodes.launch(2).name = "another".to_owned();
     nodes.launch(2).peers.set_port(free_port().expect("a port"));

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use tokio::time::sleep_until;
 use trellis_consensus::{Member, time};
 use trellis_rpc::pb;
@@ -191,6 +191,21 @@ pub(crate) async fn greet(
         result = send().await;
     }
     reply_of(context, member, result)
+}
+
+/// Greets again each member that counts as running because of a hello. That hello may be a second
+/// old, and the member may since have started to serve, and crashed.
+pub(crate) async fn confirm_answers(context: &ClusterContext) {
+    let contacts = Contacts::now(context);
+    let members = context.membership().members.into_values();
+    let answered = members.filter(|member| contacts.with(member.id).answers_hello());
+    let calls = answered.map(|member| async move {
+        if let Err(reason) = greet(context, &member).await {
+            let greeting = Greeting::Failed(reason);
+            context.member_table.record_greeting(member.id, greeting);
+        }
+    });
+    join_all(calls).await;
 }
 
 /// Any node answers a hello. This returns the reply only if it comes from `member`.

@@ -19,7 +19,10 @@ use super::{
     plan::{MembershipStep, next_step},
     view::cluster_view,
 };
-use crate::{AdminError, ClusterContext, upgrade::presence::check_all_running};
+use crate::{
+    AdminError, ClusterContext, health::greetings::confirm_answers,
+    upgrade::presence::check_all_running,
+};
 
 /// The delay after a failed step.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -41,8 +44,14 @@ pub(crate) async fn reconcile_membership(context: Arc<ClusterContext>, consensus
             continue;
         }
         let guard = context.change_lock.lock().await;
-        let view = cluster_view(&context, &consensus);
-        let step = next_step(&view);
+        let mut view = cluster_view(&context, &consensus);
+        let mut step = next_step(&view);
+        if let MembershipStep::Promote(_) | MembershipStep::Replace { .. } = step {
+            // A new voter beside a dead one would leave the cluster without tolerance.
+            confirm_answers(&context).await;
+            view = cluster_view(&context, &consensus);
+            step = next_step(&view);
+        }
         if let MembershipStep::Idle(waiting) = step {
             if waiting != logged_learners && time::now() >= next_log_at {
                 for reason in &waiting {
