@@ -86,6 +86,16 @@ impl LeaseId {
         let canonical = parsed.filter(|lease| lease.to_string() == text);
         canonical.ok_or_else(|| Problem::malformed(field, detail))
     }
+
+    /// Extracts the lease from an SQS receipt handle, `JOB-ATTEMPT-CHECKSUM`. It does not verify
+    /// the checksum, so the lease may belong to another queue or cluster.
+    pub fn from_receipt_handle(handle: &str) -> Option<Self> {
+        let mut parts = handle.split('-');
+        Some(Self {
+            job: JobId(parts.next()?.parse().ok()?),
+            attempt: parts.next()?.parse().ok()?,
+        })
+    }
 }
 
 impl fmt::Display for LeaseId {

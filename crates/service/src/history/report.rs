@@ -5,7 +5,7 @@ use std::{cmp::Ordering, collections::BTreeSet, io};
 
 use trellis_api::{
     Code, Problem, Request,
-    fields::{check_range, message_id, parse_id},
+    fields::{LeaseId, check_range, message_id, parse_id},
     routes,
 };
 use trellis_node::{MessageHistory, StoredRecord};
@@ -39,8 +39,7 @@ enum NamedAttempt {
 impl NamedAttempt {
     fn of(request: &Request<routes::ReportFailure>) -> Result<Option<Self>, Problem> {
         if let Some(handle) = &request.query.receipt_handle {
-            // The SQS frontend writes a handle as `JOB-ATTEMPT-CHECKSUM`.
-            let number = handle.split('-').nth(1).and_then(|part| part.parse().ok());
+            let number = LeaseId::from_receipt_handle(handle).map(|lease| lease.attempt);
             let invalid = || Problem::malformed("receipt_handle", "invalid receipt handle");
             return Ok(Some(Self::Number(number.ok_or_else(invalid)?)));
         }

@@ -36,24 +36,14 @@ impl IdCodec {
     }
 
     pub(super) fn parse_receipt_handle(self, queue: &TubeName, handle: &str) -> Result<LeaseId> {
-        let lease =
-            unverified_lease(handle).filter(|lease| self.receipt_handle(queue, *lease) == handle);
+        let lease = LeaseId::from_receipt_handle(handle)
+            .filter(|lease| self.receipt_handle(queue, *lease) == handle);
         lease.ok_or_else(|| {
             Kind::ReceiptHandleIsInvalid.error(format!(
                 "{handle:?} is not a receipt handle of the queue {queue}"
             ))
         })
     }
-}
-
-/// Extracts the lease from a receipt handle without verifying its checksum, so it may belong to
-/// another queue or cluster.
-pub(super) fn unverified_lease(handle: &str) -> Option<LeaseId> {
-    let mut parts = handle.split('-');
-    Some(LeaseId {
-        job: JobId(parts.next()?.parse().ok()?),
-        attempt: parts.next()?.parse().ok()?,
-    })
 }
 
 /// Formats a FIFO sequence number. It has twenty digits, as on AWS, so it also sorts correctly as

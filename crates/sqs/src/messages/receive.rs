@@ -25,7 +25,7 @@ use trellis_types::{Seconds, limits};
 
 use super::{
     content::{self, AttributeValue, TRACE_HEADER},
-    ids::{IdCodec, check_token, sequence_number, unverified_lease},
+    ids::{IdCodec, check_token, sequence_number},
     send::content_dedup_id,
     settle::visibility_disposition,
 };
@@ -175,7 +175,7 @@ pub(crate) fn new_leases_in(response: &RawResponse) -> Vec<Lease> {
     let received: serde_json::Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let messages = received["Messages"].as_array().into_iter().flatten();
     messages
-        .filter_map(|message| unverified_lease(message["ReceiptHandle"].as_str()?))
+        .filter_map(|message| LeaseId::from_receipt_handle(message["ReceiptHandle"].as_str()?))
         .map(|lease| Lease(lease.to_string()))
         .collect()
 }
