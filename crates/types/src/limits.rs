@@ -224,8 +224,8 @@ pub const ROUTING_RULES_MAX: usize = 1_000;
 pub const JOBS_MAX_DEFAULT: u64 = 200_000_000;
 
 /// The memory budget of one job, whose body is on disk: about 200 bytes, plus its share of a tube
-/// (550 bytes for seven jobs). From feature level 3, the job limit times this value is the memory
-/// limit of the replicated state. A change requires a new feature level.
+/// (550 bytes for seven jobs). The job limit times this value is the memory limit of the replicated
+/// state. A change requires a new feature level.
 pub const JOB_MEMORY_BYTES: u64 = 320;
 
 /// The initial and highest limit on the total size of all bodies in a cluster: 1 TiB.

@@ -262,7 +262,7 @@ async fn send_notices(
                     has_jobs,
                     read_bytes,
                 };
-                outbox.send_heartbeat(&Notice::Heartbeat(heartbeat, Some(report)), has_remote_jobs);
+                outbox.send_heartbeat(&Notice::Heartbeat(heartbeat, report), has_remote_jobs);
             }
         }
     };

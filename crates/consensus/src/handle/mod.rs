@@ -218,8 +218,7 @@ impl Consensus {
     /// [`ReadError::NoMajority`].
     pub async fn read_index(&self, reader: Option<(NodeId, pb::Vote)>) -> Result<u64, ReadError> {
         self.check_started().ok_or(ReadError::Stopped)?;
-        // Earlier releases renew the leader's lease at each message of a round. A leader that
-        // receives no replies would thus prevent its own replacement.
+        // A leader that has lost its majority fails at once, because a round would only time out.
         if self.quorum_ack_age() > Some(self.0.settings.election_max) {
             return Err(ReadError::NoMajority);
         }

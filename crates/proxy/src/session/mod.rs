@@ -360,9 +360,7 @@ impl Session {
         match (message, self.link) {
             (FromNode(Notice::Heartbeat(heartbeat, report)), _) => {
                 self.node.heartbeat = heartbeat;
-                if let Some(report) = report {
-                    self.on_report(report, now);
-                }
+                self.on_report(report, now);
                 self.fruitless_moves = 0;
             }
             (FromNode(Notice::Leave), _) => self.must_leave = true,

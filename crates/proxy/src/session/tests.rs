@@ -88,7 +88,7 @@ impl Fixture {
 
     fn wait(&mut self, time: Duration) -> String {
         self.now += time;
-        self.node("HEARTBEAT 1 0")
+        self.node("HEARTBEAT 1 0 true -")
     }
 
     /// Returns a session that has polled `a` and `b` in turn, and now watches only `a`.
@@ -118,7 +118,7 @@ fn only_writes_with_a_recorded_reply_have_commands_behind_them() {
         fixture.client("delete 1|touch 2|peek 3|delete 3|reserve|stats"),
         "trellis-write 1 1 1 0 false|delete 1|trellis-write 2 1 1 0 false|touch 2|peek 3"
     );
-    assert_eq!(fixture.node("DELETED|HEARTBEAT 7 0|TOUCHED"), "");
+    assert_eq!(fixture.node("DELETED|HEARTBEAT 7 0 true -|TOUCHED"), "");
     assert_eq!(
         fixture.node("NOT_FOUND"),
         "trellis-write 3 3 7 0 false|delete 3|trellis-write 4 3 7 0 false|reserve"
@@ -207,7 +207,7 @@ fn a_silent_node_is_left_only_if_another_is_found_first() {
     assert_eq!(fixture.step(false), Step::Search);
     assert_eq!(fixture.client("delete 1"), "");
     assert_eq!(
-        fixture.node("HEARTBEAT 5 0"),
+        fixture.node("HEARTBEAT 5 0 true -"),
         "trellis-write 1 1 5 0 false|delete 1"
     );
     assert_eq!(fixture.step(true), Step::Stay);
@@ -240,7 +240,7 @@ fn a_slow_node_that_sends_only_heartbeats_is_left_with_its_write_unanswered() {
     for _ in 0..LAST_WRITES_TIMEOUT.as_secs() {
         assert_eq!(fixture.step(true), Step::Search);
         fixture.now += Duration::from_secs(1);
-        (fixture.session).on_node_bytes(b"HEARTBEAT 5 0\r\n", fixture.now);
+        (fixture.session).on_node_bytes(b"HEARTBEAT 5 0 true -\r\n", fixture.now);
     }
     assert_eq!(fixture.step(true), Step::Switch);
 }
@@ -458,7 +458,7 @@ fn an_expired_reservation_is_forgotten_but_not_for_a_report_that_may_precede_it(
     let mut fixture = Fixture::new();
     fixture.node("HEARTBEAT 1 0 false -");
     fixture.reserve(REMOTE_JOB);
-    fixture.node("HEARTBEAT 2 0 false -|HEARTBEAT 3 0 true -|HEARTBEAT 4 0");
+    fixture.node("HEARTBEAT 2 0 false -|HEARTBEAT 3 0 true -");
     assert!(fixture.session.is_working());
     fixture.node("HEARTBEAT 5 0 false -");
     assert!(!fixture.session.is_working());

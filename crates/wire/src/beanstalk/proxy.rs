@@ -70,8 +70,7 @@ pub enum Notice {
     Welcome(Welcome),
     /// The node is draining or cannot execute commands.
     Unavailable,
-    /// Older releases send no report.
-    Heartbeat(Heartbeat, Option<SessionReport>),
+    Heartbeat(Heartbeat, SessionReport),
     /// The node is draining or slow, so the proxy should move the session.
     Leave,
     /// The session has moved. This many recorded replies follow.
@@ -227,10 +226,10 @@ impl Notice {
             Self::Unavailable => out.write_str("UNAVAILABLE"),
             Self::Heartbeat(beat, report) => {
                 let _ = write!(out, "HEARTBEAT {} {}", beat.time.0, beat.routing_version);
-                report.map_or(Ok(()), |report| match report.read_bytes {
+                match report.read_bytes {
                     Some(count) => write!(out, " {} {count}", report.has_jobs),
                     None => write!(out, " {} -", report.has_jobs),
-                })
+                }
             }
             Self::Leave => out.write_str("LEAVE"),
             Self::Spare => out.write_str("SPARE"),
@@ -254,7 +253,7 @@ impl Notice {
                 is_slow: words.contains("SLOW"),
             }),
             "UNAVAILABLE" => Self::Unavailable,
-            "HEARTBEAT" => Self::Heartbeat(words.heartbeat()?, words.report()),
+            "HEARTBEAT" => Self::Heartbeat(words.heartbeat()?, words.report()?),
             "LEAVE" => Self::Leave,
             "SPARE" => Self::Spare,
             "RESUMED" => Self::Resumed(words.parse()?),

@@ -28,7 +28,7 @@ use WeakMap;
 /** Converts a worker's tubes, reports its failures, and postpones a message that ends it. */
 final class WorkerListener implements EventSubscriberInterface
 {
-    /** Holds the path of a failed job. Messages from the listener in the manual of 0.5.0 have it too. */
+    /** Holds the path of a failed job. */
     private const FAILED_JOB = 'trellis_failed_job';
 
     private readonly Log $log;
@@ -57,8 +57,7 @@ final class WorkerListener implements EventSubscriberInterface
         return [
             WorkerRunningEvent::class => 'betweenMessages',
             WorkerMessageReceivedEvent::class => 'beforeMessage',
-            // Messenger decides on a retry at priority 100, and uses the failure transport at -100. The listener
-            // of 0.5.0 has priority 0, and would mistake this listener's stamp for that of an earlier failure.
+            // Messenger decides on a retry at priority 100, and uses the failure transport at -100.
             WorkerMessageFailedEvent::class => ['afterFailure', -10],
             WorkerMessageHandledEvent::class => 'afterSuccess',
             WorkerStoppedEvent::class => 'flush',

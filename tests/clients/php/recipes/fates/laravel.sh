@@ -46,15 +46,3 @@ retry_everything() {
 fail_on_another_connection() { (OUTCOME=throw send GivenUp sync || true) | grep 'card declined'; }
 
 check_setup() { php artisan trellis:check "$@"; }
-
-paste_released_code() {
-    cp fates/../release-0.5.0/TrellisServiceProvider.php app/Providers
-    echo '<?php return [App\Providers\TrellisServiceProvider::class];' >bootstrap/providers.php
-    sed -i "/'block_for'/a 'trellis' => ['urls' => env('TRELLIS_URLS'), 'token' => env('TRELLIS_TOKEN')]," config/queue.php
-    configure
-}
-
-remove_package() {
-    composer remove trellis/queue
-    rm bootstrap/cache/*.php
-}

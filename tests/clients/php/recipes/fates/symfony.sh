@@ -48,15 +48,3 @@ retry_everything() {
 }
 
 check_setup() { php bin/console trellis:check emails "$@"; }
-
-paste_released_code() {
-    mkdir src/EventListener
-    cp fates/../release-0.5.0/ReportFailure.php src/EventListener
-    configure
-}
-
-remove_package() {
-    composer remove trellis/queue
-    echo '<?php return [];' >config/bundles.php
-    configure
-}

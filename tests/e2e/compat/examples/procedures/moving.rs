@@ -1,7 +1,5 @@
 //! Moving a tenant: `moving-a-tenant.md`.
 
-use std::fs;
-
 use super::{
     jobs::Jobs,
     machine::{Machine, cluster, two_shards},
@@ -9,24 +7,6 @@ use super::{
     with_machines,
 };
 use crate::compat::examples::assert_contains;
-
-/// The steps that the manual of release 0.6.0 gave, which users may have in a script.
-const SCRIPT_OF_0_6_0: &str = r#"
-trellis tubes convert 'tenant-a*' --yes
-trellis queues list --prefix tenant-a --json | jq -r '.queues[] | select(.managed).name' >queues.txt &&
-  xargs -n 1 trellis queues set --closed <queues.txt &&
-  xargs -n 1 trellis queues pause <queues.txt &&
-  trellis backup save move.trellis
-
-trellis tubes place 'tenant-a*' --group 1 --wait 20s &
-sleep 2
-trellis group list | grep -q 'being placed' && xargs -n 1 trellis queues delete --yes <queues.txt
-wait $!
-
-sed 's/^/--tube=/' queues.txt | xargs -r trellis import --backup move.trellis --to 127.0.0.1:11300 --progress move.txt &&
-  xargs -n 1 trellis queues set --closed=false <queues.txt &&
-  xargs -n 1 trellis queues resume <queues.txt
-"#;
 
 fn put_jobs(machine: &Machine) -> Jobs {
     let mut jobs = Jobs::default();
@@ -119,21 +99,6 @@ mod nightly {
                     .command("unplace"),
             );
             jobs.take_once(&first);
-        });
-    }
-
-    #[test]
-    fn the_script_of_release_0_6_0_still_moves_a_tenant() {
-        let test = "moving::nightly::the_script_of_release_0_6_0_still_moves_a_tenant";
-        with_machines(test, || {
-            let [first, second] = two_shards();
-            let jobs = put_jobs(&first);
-            // These machines serve beanstalkd clients only at their own address.
-            let target = format!("{} --api 127.0.0.1:11303", first.address());
-            let script = SCRIPT_OF_0_6_0.replace("127.0.0.1:11300", &target);
-            fs::write(first.path("/etc/trellis/move.sh"), script).expect("a file");
-            first.run("sh -e /etc/trellis/move.sh");
-            assert_moved(&second, &jobs);
         });
     }
 }

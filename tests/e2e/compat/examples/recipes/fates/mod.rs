@@ -57,7 +57,6 @@ fn laravel() {
             reports::assert_timeouts_are_reported(&app);
             app.run("fail_on_another_connection");
             reports::check_delivery(&app);
-            reports::check_released_code(&app);
         },
     );
 }
@@ -77,7 +76,6 @@ fn symfony() {
                 Some("RetriedInTrellis"),
             );
             reports::check_delivery(&app);
-            reports::check_released_code(&app);
         },
     );
 }

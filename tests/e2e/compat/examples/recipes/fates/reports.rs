@@ -75,22 +75,6 @@ pub(super) fn check_delivery(app: &Application<'_>) {
     }
 }
 
-/// The code that users have pasted from the manual of 0.5.0 must work beside the package, and
-/// without it. The queue must have one failed job at the start.
-pub(super) fn check_released_code(app: &Application<'_>) {
-    let _balancer = start_balancer(app.shell, BALANCER, "11503");
-    let token = app.run("trellis token create released --rights consume:emails");
-    configure(app, STOPPED_NODE, token.trim());
-    for (step, failed_jobs) in [("paste_released_code", 2), ("remove_package", 3)] {
-        app.run(&format!("{step}; send GivenUp; work throw 3"));
-        assert_eq!(
-            app.shell.queue("emails")["failed_jobs"],
-            failed_jobs,
-            "{step}"
-        );
-    }
-}
-
 /// Configures the application to report to `first_urls`, and then to the load balancer.
 fn configure(app: &Application<'_>, first_urls: &str, token: &str) {
     let settings =
