@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use trellis_types::TubeName;
+use trellis_types::QueuePattern;
 
 use crate::tokens::Access;
 
@@ -27,13 +27,8 @@ pub struct Permissions(Vec<Grant>);
 enum Grant {
     Everything,
     Backup,
-    Queues(Access, QueuePattern),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum QueuePattern {
-    Exact(TubeName),
-    Prefix(String),
+    /// Holds the text of a valid [`QueuePattern`].
+    Queues(Access, String),
 }
 
 /// The syntax of a permission, for error messages.
@@ -78,10 +73,7 @@ impl Permissions {
     pub fn patterns(&self, access: Access) -> impl Iterator<Item = String> {
         self.0.iter().filter_map(move |grant| match grant {
             Grant::Everything => Some("*".to_owned()),
-            Grant::Queues(granted, queues) if granted.includes(access) => Some(match queues {
-                QueuePattern::Exact(name) => name.to_string(),
-                QueuePattern::Prefix(prefix) => format!("{prefix}*"),
-            }),
+            Grant::Queues(granted, queues) if granted.includes(access) => Some(queues.clone()),
             Grant::Queues(..) | Grant::Backup => None,
         })
     }
@@ -91,7 +83,7 @@ impl Permissions {
         self.0.iter().any(|grant| match (grant, permission) {
             (Grant::Everything, _) | (Grant::Backup, Permission::Backup) => true,
             (Grant::Queues(granted_access, queues), Permission::Queue(access, queue)) => {
-                granted_access.includes(access) && queues.matches(queue)
+                granted_access.includes(access) && QueuePattern::new(queues).matches(queue)
             }
             (Grant::Queues(granted_access, _), Permission::AnyQueue(access)) => {
                 granted_access.includes(access)
@@ -119,25 +111,8 @@ impl Grant {
             "admin" => Access::Admin,
             _ => return None,
         };
-        let queues = match queues.strip_suffix('*') {
-            Some(prefix) if prefix.is_empty() || TubeName::parse(prefix.as_bytes()).is_ok() => {
-                QueuePattern::Prefix(prefix.to_owned())
-            }
-            Some(_) => return None,
-            None => QueuePattern::Exact(TubeName::parse(queues.as_bytes()).ok()?),
-        };
-        Some(Self::Queues(access, queues))
-    }
-}
-
-impl QueuePattern {
-    fn matches(&self, queue: &str) -> bool {
-        match self {
-            Self::Exact(name) => name.as_str() == queue,
-            // To check access to all queues, the caller passes `*` as `queue`. No valid name starts
-            // with `*`, so only the empty prefix, which grants all queues, matches it.
-            Self::Prefix(prefix) => queue.starts_with(prefix),
-        }
+        let is_valid = QueuePattern::new(queues).is_valid();
+        is_valid.then(|| Self::Queues(access, queues.to_owned()))
     }
 }
 
@@ -146,12 +121,7 @@ impl fmt::Display for Grant {
         match self {
             Self::Everything => f.write_str("admin"),
             Self::Backup => f.write_str("backup"),
-            Self::Queues(access, QueuePattern::Exact(name)) => {
-                write!(f, "{}:{name}", access.name())
-            }
-            Self::Queues(access, QueuePattern::Prefix(name)) => {
-                write!(f, "{}:{name}*", access.name())
-            }
+            Self::Queues(access, queues) => write!(f, "{}:{queues}", access.name()),
         }
     }
 }

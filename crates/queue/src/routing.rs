@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeMap, ops::Bound};
 
-use trellis_types::{GroupId, TubeName};
+use trellis_types::{GroupId, QueuePattern, TubeName};
 
 /// The groups of a sharded cluster, and the rules that assign tubes to them. Group 0 creates each
 /// new version, and every group replicates it.
@@ -71,9 +71,9 @@ impl RoutingTable {
             ..Self::default()
         };
         for rule in rules {
-            match rule.pattern.strip_suffix('*') {
-                Some(prefix) => table.prefixes.insert(prefix.to_owned(), rule),
-                None => table.names.insert(rule.pattern.clone(), rule),
+            match QueuePattern::new(&rule.pattern) {
+                QueuePattern::Prefix(prefix) => table.prefixes.insert(prefix.to_owned(), rule),
+                QueuePattern::Exact(name) => table.names.insert(name.to_owned(), rule),
             };
         }
         table
@@ -156,7 +156,9 @@ impl RoutingRule {
     /// `acme.mail` and `acme.mail-dead` together. The result must never change, or workers would
     /// look for existing jobs in the wrong group.
     fn pick(&self, groups: &[GroupId], tube: &TubeName) -> Option<GroupId> {
-        let prefix = self.pattern.strip_suffix('*').unwrap_or_default();
+        let prefix = QueuePattern::new(&self.pattern)
+            .prefix()
+            .unwrap_or_default();
         let rest = tube.as_str().strip_prefix(prefix).unwrap_or_default();
         let part = rest.split('.').next().unwrap_or_default();
         let hash = |group: &&GroupId| (hash(**group, part), **group);

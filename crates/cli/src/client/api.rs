@@ -19,7 +19,7 @@ use trellis_api::{
     routes::{ListQueues, PatchQueue, PutQueue, ShowQueue},
     settings::{ChangedSettings, Settings},
 };
-use trellis_types::{GroupId, TubeName};
+use trellis_types::{GroupId, QueuePattern, TubeName};
 use ureq::http::HeaderValue;
 
 use super::{
@@ -265,7 +265,7 @@ pub(crate) fn invalid_response(error: serde_json::Error) -> Failure {
 
 /// Validates a queue name that the user entered.
 pub(crate) fn queue_name(name: &str) -> Result<TubeName, Failure> {
-    if name.ends_with('*') {
+    if QueuePattern::new(name).is_prefix() {
         return Err(Failure::new(
             Exit::Usage,
             format!("{name:?}: this needs one queue, not a pattern"),

@@ -16,7 +16,7 @@ use trellis_api::{
     routes::{ActOnMessages, ListDeadLetters, ListMessages, SelectMessages, ShowMessage},
     search::{DeadLetterQuery, Filter, MessageQuery},
 };
-use trellis_types::{TubeName, limits::BULK_MESSAGES_MAX};
+use trellis_types::{QueuePattern, TubeName, limits::BULK_MESSAGES_MAX};
 
 use super::{
     args::{FilterArgs, State, SubsetArgs},
@@ -522,9 +522,9 @@ impl BulkAction<'_> {
         selection: &NewSelection,
     ) -> Result<Vec<(TubeName, Selection)>, Failure> {
         let mut holders = Holders::default();
-        let names = match pattern.strip_suffix('*') {
-            None => vec![pattern.to_owned()],
-            Some(prefix) => {
+        let names = match QueuePattern::new(pattern) {
+            QueuePattern::Exact(_) => vec![pattern.to_owned()],
+            QueuePattern::Prefix(prefix) => {
                 let mut queues = all_queues(client, prefix)?;
                 holders = Holders::among(prefix, &queues);
                 queues.retain(|queue| {

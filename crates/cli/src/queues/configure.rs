@@ -10,7 +10,7 @@ use trellis_api::{
     routes::DeleteQueue,
     settings::{ChangedSettings, Settings},
 };
-use trellis_types::shell_word;
+use trellis_types::{QueuePattern, shell_word};
 
 use super::{
     from_body::format_samples,
@@ -51,7 +51,7 @@ pub(crate) fn set(
     let mode = Mode::Set {
         dry_run: confirm.dry_run,
     };
-    let Some(prefix) = queue.strip_suffix('*') else {
+    let QueuePattern::Prefix(prefix) = QueuePattern::new(queue) else {
         return Plan::check(&client, &[queue.to_owned()], settings, mode)?.run(confirm, common);
     };
     let names: Vec<_> = all_queues(&client, prefix)?
@@ -91,7 +91,7 @@ pub(super) fn convert(
         Some(_) => None,
         None => Some(FAILED_HISTORY_DEFAULT_S),
     };
-    let Some(prefix) = pattern.strip_suffix('*') else {
+    let QueuePattern::Prefix(prefix) = QueuePattern::new(pattern) else {
         let current = client.settings(pattern)?;
         let mut settings = match &current {
             Some(current) => repeated_conversion(pattern, current, history_s)?,

@@ -13,7 +13,7 @@ use trellis_api::{
     job::is_name_for,
     routes::{DismissFailedJobs, RetryFailedJobs},
 };
-use trellis_types::{JobId, TubeName};
+use trellis_types::{JobId, QueuePattern, TubeName};
 
 use super::{
     args::State,
@@ -93,7 +93,7 @@ impl<'a> Plan<'a> {
             plan.add(queue, query, ids.as_ref())
         })?;
         if plan.parts.iter().all(Part::is_empty) {
-            if !pattern.ends_with('*') {
+            if !QueuePattern::new(pattern).is_prefix() {
                 require_history(client, pattern)?;
             }
             let has_skipped =

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use trellis_api::{Operation as _, routes::ListNames};
-use trellis_types::shell_word;
+use trellis_types::{QueuePattern, shell_word};
 
 use super::patterns::{all_queues, expand_pattern};
 use crate::{
@@ -31,7 +31,7 @@ struct FailureCounts {
 impl FailureCounts {
     fn read(client: &Client, pattern: &str) -> Self {
         let mut counts = Self::default();
-        if let Some(prefix) = pattern.strip_suffix('*') {
+        if let QueuePattern::Prefix(prefix) = QueuePattern::new(pattern) {
             let (mut held, mut sent_away) = (0, 0);
             for queue in all_queues(client, prefix).iter().flatten() {
                 held += queue.ready_dead_letters;

@@ -4,7 +4,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use trellis_api::{
     fields::parse_id, history::SearchQuery, job::framework_id_of, messages::Message,
 };
-use trellis_types::TubeName;
+use trellis_types::{QueuePattern, TubeName};
 
 use super::{
     pages::Extent,
@@ -35,7 +35,7 @@ pub(super) fn locate(
                 "name no job to select all of them, and add `--state failed` for failed jobs",
             ));
         }
-        if parse_id("id", job).is_ok() && !pattern.ends_with('*') {
+        if parse_id("id", job).is_ok() && !QueuePattern::new(pattern).is_prefix() {
             ids.push(job.clone());
             continue;
         }

@@ -7,6 +7,7 @@ use trellis_api::{
     routes::{ListDeadLetters, ListMessages, ShowQueue},
     search::{DeadLetterQuery, MessageQuery},
 };
+use trellis_types::QueuePattern;
 
 use super::{
     args::{ContentArgs, FilterArgs, PageArgs, State},
@@ -31,7 +32,7 @@ pub fn list(
     common: &CommonArgs,
 ) -> Result<(), Failure> {
     let state = filter.state().unwrap_or(State::Ready);
-    if state == State::Failed || queue.ends_with('*') {
+    if state == State::Failed || QueuePattern::new(queue).is_prefix() {
         return print_results(queue, state.restrict(filter.content.query()?), page, common);
     }
     let (client, name) = (common.connect()?, queue_name(queue)?);
@@ -81,7 +82,7 @@ pub(super) fn dead_letters(
     page: &PageArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
-    if queue.ends_with('*') {
+    if QueuePattern::new(queue).is_prefix() {
         print_results(queue, State::Dead.restrict(content.query()?), page, common)?;
     } else {
         print_dead_letters(queue, content, page, common)?;

@@ -9,7 +9,7 @@ use trellis_api::{
     queues::{QueueQuery, QueueSummary},
     routes::ListQueues,
 };
-use trellis_types::TubeName;
+use trellis_types::{QueuePattern, TubeName};
 
 use crate::{
     args::CommonArgs,
@@ -50,7 +50,7 @@ pub(super) fn read_pages<T: DeserializeOwned>(
 
 /// The existing tubes and queues that match `PREFIX*`, or the given name if it is not a pattern.
 pub(super) fn expand_pattern(client: &Client, pattern: &str) -> Result<Vec<String>, Failure> {
-    let Some(prefix) = pattern.strip_suffix('*') else {
+    let QueuePattern::Prefix(prefix) = QueuePattern::new(pattern) else {
         return Ok(vec![pattern.to_owned()]);
     };
     let queues = all_queues(client, prefix)?;
@@ -79,9 +79,9 @@ impl Holders {
 
     /// Finds none if `pattern` is a single name.
     pub(super) fn read(client: &Client, pattern: &str) -> Result<Self, Failure> {
-        match pattern.strip_suffix('*') {
-            Some(prefix) => Ok(Self::among(prefix, &all_queues(client, prefix)?)),
-            None => Ok(Self::default()),
+        match QueuePattern::new(pattern) {
+            QueuePattern::Prefix(prefix) => Ok(Self::among(prefix, &all_queues(client, prefix)?)),
+            QueuePattern::Exact(_) => Ok(Self::default()),
         }
     }
 
@@ -155,13 +155,13 @@ pub(super) fn read_each<T>(
     scope: Scope,
     mut read: impl FnMut(&TubeName) -> Result<T, ClientError>,
 ) -> Result<Vec<(TubeName, T)>, Failure> {
-    let names = match pattern.strip_suffix('*') {
-        Some(prefix) => all_queues(client, prefix)?
+    let names = match QueuePattern::new(pattern) {
+        QueuePattern::Prefix(prefix) => all_queues(client, prefix)?
             .into_iter()
             .filter(|queue| scope.includes(queue))
             .map(|queue| queue.name)
             .collect(),
-        None => vec![pattern.to_owned()],
+        QueuePattern::Exact(_) => vec![pattern.to_owned()],
     };
     let mut results = Vec::new();
     for name in names {

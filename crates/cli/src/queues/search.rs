@@ -11,7 +11,7 @@ use trellis_api::{
     messages::{Message, MessageState},
     routes::SearchMessages,
 };
-use trellis_types::{GroupId, shell_word};
+use trellis_types::{GroupId, QueuePattern, shell_word};
 
 use super::{
     args::{PageArgs, SearchArgs},
@@ -91,7 +91,7 @@ pub(super) fn find(
     query: SearchQuery,
     extent: Extent,
 ) -> Result<CombinedResults, Failure> {
-    if let Some(prefix) = pattern.strip_suffix('*') {
+    if let QueuePattern::Prefix(prefix) = QueuePattern::new(pattern) {
         return search_queues(client, prefix, query, extent);
     }
     let SearchResults {
@@ -153,8 +153,8 @@ pub(super) fn print_results(
         message_table
     };
     let job_name = query.list.filter.name.clone();
-    let (json, text, is_empty) = match name.strip_suffix('*') {
-        None => {
+    let (json, text, is_empty) = match QueuePattern::new(name) {
+        QueuePattern::Exact(_) => {
             let mut found = search_queue(&client, name, query, extent)?;
             if common.json {
                 extent.add_long_bodies(&client, &mut found.messages)?;
@@ -174,7 +174,7 @@ pub(super) fn print_results(
                 found.messages.is_empty(),
             )
         }
-        Some(prefix) => {
+        QueuePattern::Prefix(prefix) => {
             let mut found = search_queues(&client, prefix, query, extent)?;
             if common.json {
                 extent.add_long_bodies(&client, &mut found.messages)?;

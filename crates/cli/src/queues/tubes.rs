@@ -11,7 +11,7 @@ use trellis_api::{
     routes::{ListMessages, PutJob},
     stats::Range,
 };
-use trellis_types::limits::BODY_BYTES_MAX;
+use trellis_types::{QueuePattern, limits::BODY_BYTES_MAX};
 
 use super::{
     args::{ContentArgs, State, SubsetArgs, range},
@@ -196,7 +196,7 @@ pub fn run(command: JobsCommand) -> Result<(), Failure> {
 
 fn peek(tube: &str, state: State, common: &CommonArgs) -> Result<(), Failure> {
     let (client, mut query) = (common.connect()?, state.restrict(SearchQuery::default()));
-    let jobs = if state == State::Failed || tube.ends_with('*') {
+    let jobs = if state == State::Failed || QueuePattern::new(tube).is_prefix() {
         search::find(&client, tube, query, Extent::new(1))?.messages
     } else {
         query.list.limit = Some(1);

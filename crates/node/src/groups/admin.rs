@@ -16,7 +16,7 @@ use trellis_rpc::pb::{
     self,
     group_change_request::{self, GroupChange},
 };
-use trellis_types::{GroupId, TubeName, limits, shell_word};
+use trellis_types::{GroupId, QueuePattern, limits, shell_word};
 
 use super::{
     adopt::{
@@ -279,9 +279,7 @@ async fn place(
             "a placement can wait for at most {PLACEMENT_WAIT_MAX_S} s"
         )));
     }
-    let prefix = pattern.strip_suffix('*');
-    let example = prefix.map_or_else(|| pattern.clone(), |prefix| format!("{prefix}x"));
-    if TubeName::parse(example.as_bytes()).is_err() {
+    if !QueuePattern::new(&pattern).is_valid_in_rule() {
         return Err(AdminError::permanent(format!(
             "invalid pattern {pattern:?}; expected a tube name, or a prefix followed by *"
         )));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use trellis_api::{permissions::Permissions, tokens::Access};
+use trellis_types::QueuePattern;
 
 /// The names and prefixes of the tubes into which a client may put jobs. None covers another.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,7 +14,7 @@ impl Patterns {
         let all: BTreeSet<String> = permissions.patterns(Access::Produce).collect();
         let is_widest = |pattern: &&String| {
             !all.iter()
-                .any(|other| other != *pattern && covers(other, pattern))
+                .any(|other| other != *pattern && QueuePattern::new(other).matches(pattern))
         };
         Self(all.iter().filter(is_widest).cloned().collect())
     }
@@ -23,19 +24,12 @@ impl Patterns {
     }
 
     fn cover(&self, pattern: &str) -> bool {
-        self.iter().any(|own| covers(own, pattern))
+        self.iter()
+            .any(|own| QueuePattern::new(own).matches(pattern))
     }
 
     fn cover_all(&self, other: &Self) -> bool {
         other.iter().all(|pattern| self.cover(pattern))
-    }
-}
-
-/// Whether `pattern` matches every name that `other` matches.
-fn covers(pattern: &str, other: &str) -> bool {
-    match pattern.strip_suffix('*') {
-        Some(prefix) => other.starts_with(prefix),
-        None => pattern == other,
     }
 }
 
@@ -68,7 +62,7 @@ impl Team {
         let shared = self
             .shared
             .iter()
-            .filter(move |pattern| covers(pattern, tube));
+            .filter(move |pattern| QueuePattern::new(pattern).matches(tube));
         self.own.iter().chain(shared).map(String::as_str)
     }
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, ops::Add};
 use rustc_hash::FxHashMap;
 use trellis_cluster::JOB_OVERHEAD_BYTES;
 use trellis_queue::{TubeId, TubeUsage};
-use trellis_types::TubeName;
+use trellis_types::{QueuePattern, TubeName};
 
 /// Bytes of memory and of disk space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,12 +67,12 @@ impl PatternUsage {
 
     /// Starts a total for `pattern`, unless it has one.
     pub(super) fn track(&mut self, pattern: &str) {
-        let (totals, key) = match pattern.strip_suffix('*') {
-            Some(prefix) => {
+        let (totals, key) = match QueuePattern::new(pattern) {
+            QueuePattern::Prefix(prefix) => {
                 self.prefix_lengths.insert(prefix.len());
                 (&mut self.prefixes, prefix)
             }
-            None => (&mut self.names, pattern),
+            QueuePattern::Exact(name) => (&mut self.names, name),
         };
         totals.entry(key.to_owned()).or_insert_with(|| {
             self.generation += 1;
@@ -88,8 +88,9 @@ impl PatternUsage {
     pub(super) fn track_only(&mut self, patterns: &BTreeSet<&str>) {
         self.names
             .retain(|name, _| patterns.contains(name.as_str()));
-        self.prefixes
-            .retain(|prefix, _| patterns.contains(format!("{prefix}*").as_str()));
+        self.prefixes.retain(|prefix, _| {
+            patterns.contains(QueuePattern::Prefix(prefix).to_string().as_str())
+        });
         self.prefix_lengths.clear();
         for pattern in patterns {
             self.track(pattern);
@@ -108,9 +109,9 @@ impl PatternUsage {
     }
 
     pub(super) fn total(&self, pattern: &str) -> Space {
-        let total = match pattern.strip_suffix('*') {
-            Some(prefix) => self.prefixes.get(prefix),
-            None => self.names.get(pattern),
+        let total = match QueuePattern::new(pattern) {
+            QueuePattern::Prefix(prefix) => self.prefixes.get(prefix),
+            QueuePattern::Exact(name) => self.names.get(name),
         };
         total.map(|total| total.space).unwrap_or_default()
     }

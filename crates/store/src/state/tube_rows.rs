@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io};
 use bytes::Bytes;
 use trellis_queue::{JobRow, Key, Row, TubeId, managed::MessageGroupId};
 use trellis_rpc::codec::decode_row;
-use trellis_types::TubeName;
+use trellis_types::QueuePattern;
 
 use super::{
     read_view::{ReadView, StoredRow},
@@ -27,7 +27,7 @@ pub(super) fn rows_of_tubes<'v>(
     for row in view.family_rows(TUBES_CF)? {
         let row = row?;
         if let Row::Tube(tube) = decode(&row)?
-            && matches(pattern, &tube.name)
+            && QueuePattern::new(pattern).matches(tube.name.as_str())
         {
             tubes.insert(tube.id);
             first_rows.push(row);
@@ -50,13 +50,6 @@ pub(super) fn rows_of_tubes<'v>(
         });
     let first_rows = first_rows.into_iter().map(|row| Ok((row, None)));
     Ok(first_rows.chain(job_rows))
-}
-
-fn matches(pattern: &str, tube: &TubeName) -> bool {
-    match pattern.strip_suffix('*') {
-        Some(prefix) => tube.as_str().starts_with(prefix),
-        None => tube.as_str() == pattern,
-    }
 }
 
 fn decode(row: &[u8]) -> io::Result<Row> {

@@ -11,7 +11,7 @@ use trellis_cli::{
     client::ClientError,
     exit::{Exit, Failure},
 };
-use trellis_types::{GroupId, limits::TUBE_NAME_BYTES_MAX, manual_link, shell_word};
+use trellis_types::{GroupId, QueuePattern, limits::TUBE_NAME_BYTES_MAX, manual_link, shell_word};
 
 use super::remote::{Remote, temporary};
 
@@ -115,11 +115,7 @@ fn moved_pattern(rule: &str) -> Option<&str> {
 
 /// Whether some name matches both patterns.
 fn overlap(one: &str, other: &str) -> bool {
-    let covers = |wide: &str, narrow: &str| {
-        wide.strip_suffix('*')
-            .is_some_and(|prefix| narrow.starts_with(prefix))
-    };
-    one == other || covers(one, other) || covers(other, one)
+    QueuePattern::new(one).matches(other) || QueuePattern::new(other).matches(one)
 }
 
 #[cfg(test)]

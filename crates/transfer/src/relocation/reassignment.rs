@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use trellis_api::admin::{GroupsOverview, ListedRule};
 use trellis_cli::exit::{Exit, Failure};
 use trellis_queue::{RoutingRule, RoutingTable};
-use trellis_types::{GroupId, TubeName};
+use trellis_types::{GroupId, QueuePattern, TubeName};
 
 /// The rule that assigns the tubes of `pattern` to `groups`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,9 +31,7 @@ pub(super) struct Route {
 
 impl Reassignment {
     pub(super) fn parse(pattern: &str, groups: &[u16]) -> Result<Self, Failure> {
-        let prefix = pattern.strip_suffix('*');
-        let example = prefix.map_or_else(|| pattern.to_owned(), |prefix| format!("{prefix}x"));
-        if TubeName::parse(example.as_bytes()).is_err() {
+        if !QueuePattern::new(pattern).is_valid_in_rule() {
             let reason = format!(
                 "invalid pattern {pattern:?}; expected a tube name, or a prefix followed by *"
             );
@@ -50,7 +48,7 @@ impl Reassignment {
 
     /// Returns the text with which all matching names start.
     pub(super) fn prefix(&self) -> &str {
-        self.pattern.trim_end_matches('*')
+        QueuePattern::new(&self.pattern).stem()
     }
 
     /// Returns the cluster's rule for the pattern, whichever shards it names.
