@@ -5,14 +5,11 @@ use std::fmt::Display;
 /// Quotes a word of a suggested command if a shell would interpret it, as in `'dead$eu'`. Control
 /// characters become spaces, because the result is printed.
 pub fn shell_word(word: impl Display) -> String {
-    let word = word.to_string();
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
-    if word.bytes().all(is_plain) {
-        word
-    } else {
-        let printable = word.replace(is_unprintable, " ");
-        format!("'{}'", printable.replace('\'', r"'\''"))
-    }
+    let printable = word.to_string().replace(is_unprintable, " ");
+    // Only a null byte cannot be quoted, and that is a control character.
+    shlex::try_quote(&printable)
+        .unwrap_or_default()
+        .into_owned()
 }
 
 /// Whether a terminal would act on the character instead of showing it.
@@ -28,6 +25,8 @@ mod tests {
     fn only_words_that_a_shell_would_change_are_quoted() {
         assert_eq!(shell_word("mail.eu-1/a_b"), "mail.eu-1/a_b");
         assert_eq!(shell_word("dead$eu"), "'dead$eu'");
-        assert_eq!(shell_word("it's\x1b"), r"'it'\''s '");
+        assert_eq!(shell_word("it's\x1b"), r#""it's ""#);
+        assert_eq!(shell_word("a\0b"), "'a b'");
+        assert_eq!(shell_word(""), "''");
     }
 }

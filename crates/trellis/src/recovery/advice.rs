@@ -4,7 +4,7 @@ use std::path::Path;
 
 use nix::unistd::{Uid, User, geteuid};
 use trellis_queue::FEATURE_LEVEL;
-use trellis_types::manual_link;
+use trellis_types::{manual_link, shell_word};
 
 use crate::args::ServeArgs;
 
@@ -19,17 +19,17 @@ pub(crate) fn user_name(user: u32) -> Option<String> {
 pub(crate) fn command(words: &str, args: &ServeArgs) -> String {
     let user = geteuid();
     let mut line = match user_name(user.as_raw()) {
-        Some(name) if !user.is_root() => format!("sudo -u {} trellis {words}", quote(&name)),
+        Some(name) if !user.is_root() => format!("sudo -u {} trellis {words}", shell_word(name)),
         _ => format!("trellis {words}"),
     };
     if let Some(config) = &args.config {
-        line.push_str(&format!(" --config {}", quote(&config.to_string_lossy())));
+        line.push_str(&format!(" --config {}", shell_word(config.display())));
     }
     for (flag, key, value) in args.overrides().unwrap_or_default() {
         line.push_str(&match flag.as_str() {
-            "--set" => format!(" --set {}", quote(&format!("{key}={value}"))),
+            "--set" => format!(" --set {}", shell_word(format!("{key}={value}"))),
             "-V" | "-VV" => format!(" {flag}"),
-            _ => format!(" {flag} {}", quote(&value)),
+            _ => format!(" {flag} {}", shell_word(value)),
         });
     }
     line
@@ -42,15 +42,6 @@ pub(crate) fn forced_rebuild(dir: &Path) -> String {
         ..ServeArgs::default()
     };
     command("rebuild --force", &args)
-}
-
-fn quote(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:,=".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 /// Says how to undo a rebuild. It follows a sentence that names the moved data.
