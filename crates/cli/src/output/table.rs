@@ -1,26 +1,18 @@
 //! Formatting of tables.
 
+use comfy_table::{Table, presets};
 use trellis_api::{queues::QueueSummary, status::QueueStatus};
 
 use super::text::{format_duration, one_line};
 
 /// Formats rows as left-aligned columns.
 pub fn align_columns<const N: usize>(rows: &[[String; N]]) -> String {
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].chars().count())
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: [usize; N] = std::array::from_fn(width);
-    let lines = rows.iter().map(|row| {
-        let cells = row
-            .iter()
-            .zip(widths)
-            .map(|(cell, width)| format!("{cell:<width$}"));
-        let cells: Vec<String> = cells.collect();
-        format!("{}\n", cells.join("  ").trim_end())
-    });
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).add_rows(rows);
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    let lines = table.lines().map(|line| line.trim_end().to_owned() + "\n");
     lines.collect()
 }
 
@@ -141,5 +133,15 @@ mod tests {
             })
             .collect();
         assert_eq!(ends, ["0 - 1", "2+ - 1", "? - -"]);
+    }
+
+    #[test]
+    fn columns_are_two_spaces_apart_on_the_screen() {
+        let rows = [["name", "n", "note"], ["日本語", "10", ""], ["", "2", "x"]];
+        assert_eq!(
+            align_columns(&rows.map(|row| row.map(str::to_owned))),
+            "name    n   note\n日本語  10\n        2   x\n"
+        );
+        assert_eq!(align_columns::<2>(&[]), "");
     }
 }
