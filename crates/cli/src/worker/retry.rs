@@ -1,11 +1,9 @@
 //! Retries of the worker's requests while the cluster, a proxy in front of it, or a queue is
 //! unavailable.
 
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
+use backon::{BlockingRetryable as _, ExponentialBuilder};
 use trellis_api::{Code, Operation, Request};
 
 use crate::{
@@ -16,7 +14,10 @@ use crate::{
 /// How long a request is retried: longer than a failover and a restart take.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(BACKOFF_MIN)
+    .with_max_delay(Duration::from_secs(5))
+    .without_max_times();
 
 /// How long a queue that has been seen may be missing. `tubes relocate` deletes and recreates it,
 /// and waits up to a minute for a failed node in between.
@@ -31,7 +32,7 @@ pub(super) enum MissingQueue {
 }
 
 /// Sends a request, and retries transient errors with exponential backoff. Returns `None` if
-/// `is_cancelled` ends the retries.
+/// `is_cancelled` ends the retries. Once true, it must stay true.
 pub(super) fn call_with_retries<O: Operation>(
     client: &Client,
     request: &Request<O>,
@@ -40,23 +41,20 @@ pub(super) fn call_with_retries<O: Operation>(
     is_cancelled: impl Fn() -> bool,
 ) -> Result<Option<Response<O::Response>>, ClientError> {
     let mut retries = Retries::new(if_missing, Instant::now());
-    let mut backoff = BACKOFF_MIN;
-    loop {
-        let error = match client.call_with_key(request, key) {
-            Err(error) if retries.covers(&error) => error,
-            result => return result.map(Some),
-        };
-        if is_cancelled() {
-            return Ok(None);
-        }
-        if retries.have_expired(&error, Instant::now()) {
-            return Err(error);
-        }
-        if backoff == BACKOFF_MIN {
-            notice(&format!("retrying: {}", error.failure.message));
-        }
-        thread::sleep(backoff);
-        backoff = (backoff * 2).min(BACKOFF_MAX);
+    let result = (|| client.call_with_key(request, key))
+        .retry(BACKOFF)
+        .when(|error| {
+            retries.covers(error) && !is_cancelled() && !retries.have_expired(error, Instant::now())
+        })
+        .notify(|error, delay| {
+            if delay == BACKOFF_MIN {
+                notice(&format!("retrying: {}", error.failure.message));
+            }
+        })
+        .call();
+    match result {
+        Err(error) if retries.covers(&error) && is_cancelled() => Ok(None),
+        result => result.map(Some),
     }
 }
 
