@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use anyhow::{Context as _, anyhow, bail};
 use serde_json::{Map, Value, json};
 use trellis_api::sqs::{
     DEDUP_SCOPES, DELAY_SECONDS_MAX, FIFO_SUFFIX, MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN,
@@ -21,7 +22,7 @@ pub(crate) fn translate(
     queue: &str,
     name: &str,
     value: &Value,
-) -> Result<Map<String, Value>, String> {
+) -> anyhow::Result<Map<String, Value>> {
     let text = value
         .as_str()
         .map_or_else(|| value.to_string(), str::to_owned);
@@ -31,7 +32,7 @@ pub(crate) fn translate(
             .iter()
             .position(|choice| choice.eq_ignore_ascii_case(&text));
         let invalid = || format!("{name} is {text:?}; expected {}", choices.join(" or "));
-        position.map(|position| position == 1).ok_or_else(invalid)
+        position.map(|position| position == 1).with_context(invalid)
     };
     let flag = || is_second_choice(["false", "true"]);
     let settings = match name {
@@ -50,13 +51,11 @@ pub(crate) fn translate(
             json!({ "processing_timeout_s": seconds.max(1), SQS: { "zero_visibility": seconds == 0 } })
         }
         "RedrivePolicy" => {
-            redrive_policy(queue, &text).map_err(|reason| format!("{name}: {reason}"))?
+            redrive_policy(queue, &text).map_err(|error| anyhow!("{name}: {error:#}"))?
         }
         "FifoQueue" if flag()? == queue.ends_with(FIFO_SUFFIX) => json!({}),
         "FifoQueue" => {
-            return Err(format!(
-                "FifoQueue must be true if, and only if, the name ends with {FIFO_SUFFIX}"
-            ));
+            bail!("FifoQueue must be true if, and only if, the name ends with {FIFO_SUFFIX}");
         }
         "ContentBasedDeduplication" => json!({ SQS: { "content_dedup": flag()? } }),
         "DeduplicationScope" => {
@@ -66,9 +65,7 @@ pub(crate) fn translate(
             json!({ SQS: { "throughput_per_group": is_second_choice(THROUGHPUT_LIMITS)? } })
         }
         _ => {
-            return Err(format!(
-                "unknown attribute {name:?}; expected {ATTRIBUTE_NAMES}"
-            ));
+            bail!("unknown attribute {name:?}; expected {ATTRIBUTE_NAMES}");
         }
     };
     Ok(settings.as_object().cloned().unwrap_or_default())
@@ -79,14 +76,12 @@ pub(crate) fn merge(
     settings: &mut Map<String, Value>,
     attribute: &str,
     translated: Map<String, Value>,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     for (key, value) in translated {
         match (settings.get_mut(&key), value) {
             (Some(Value::Object(existing)), Value::Object(parts)) => existing.extend(parts),
             (Some(_), _) => {
-                return Err(format!(
-                    "{key} is set twice, the second time by {attribute}"
-                ));
+                bail!("{key} is set twice, the second time by {attribute}");
             }
             (None, value) => drop(settings.insert(key, value)),
         }
@@ -94,9 +89,9 @@ pub(crate) fn merge(
     Ok(())
 }
 
-fn parse_number(name: &str, text: &str, allowed: RangeInclusive<u32>) -> Result<u32, String> {
+fn parse_number(name: &str, text: &str, allowed: RangeInclusive<u32>) -> anyhow::Result<u32> {
     let number = text.parse().ok().filter(|number| allowed.contains(number));
-    number.ok_or_else(|| {
+    number.with_context(|| {
         format!(
             "{name} is {text:?}; expected {} to {}",
             allowed.start(),
@@ -107,7 +102,7 @@ fn parse_number(name: &str, text: &str, allowed: RangeInclusive<u32>) -> Result<
 
 /// Translates a `RedrivePolicy`, whose target may be an ARN or a queue name. An empty text removes
 /// the policy.
-fn redrive_policy(source: &str, text: &str) -> Result<Value, String> {
+fn redrive_policy(source: &str, text: &str) -> anyhow::Result<Value> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
     struct RedrivePolicy {
@@ -117,7 +112,7 @@ fn redrive_policy(source: &str, text: &str) -> Result<Value, String> {
     if text.is_empty() {
         return Ok(json!({ "dead_letter_queue": null, "max_retries": null }));
     }
-    let policy: RedrivePolicy = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let policy: RedrivePolicy = serde_json::from_str(text)?;
     let count = policy
         .max_receive_count
         .unwrap_or(json!(RECEIVE_COUNT_DEFAULT));
@@ -127,9 +122,7 @@ fn redrive_policy(source: &str, text: &str) -> Result<Value, String> {
     let count = parse_number("maxReceiveCount", &count, 1..=RECEIVE_COUNT_MAX)?;
     let queue = policy.dead_letter_target_arn.rsplit(':').next();
     if queue.is_some_and(|queue| queue.ends_with(FIFO_SUFFIX) != source.ends_with(FIFO_SUFFIX)) {
-        return Err(
-            "a queue and its dead-letter queue must both be FIFO or both standard".to_owned(),
-        );
+        bail!("a queue and its dead-letter queue must both be FIFO or both standard");
     }
     Ok(json!({ "dead_letter_queue": queue, "max_retries": count - 1 }))
 }
@@ -146,11 +139,13 @@ mod tests {
             json!({"deadLetterTargetArn": "dead", "maxReceiveCount": 5}),
         ] {
             assert_eq!(
-                translate("q", "RedrivePolicy", &value).map(Value::from),
-                Ok(json!({"dead_letter_queue": "dead", "max_retries": 4}))
+                translate("q", "RedrivePolicy", &value)
+                    .map(Value::from)
+                    .ok(),
+                Some(json!({"dead_letter_queue": "dead", "max_retries": 4}))
             );
             let mixed = translate("q.fifo", "RedrivePolicy", &value);
-            assert!(mixed.is_err_and(|error| error.contains("both be FIFO")));
+            assert!(mixed.is_err_and(|error| error.to_string().contains("both be FIFO")));
         }
     }
 
@@ -163,7 +158,7 @@ mod tests {
             ("RedrivePolicy", json!({"maxReceiveCount": 5})),
             ("Policy", json!("")),
         ] {
-            let error = translate("q", name, &value).expect_err(name);
+            let error = translate("q", name, &value).expect_err(name).to_string();
             assert!(error.contains(name), "{error}");
         }
     }

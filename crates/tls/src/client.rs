@@ -40,7 +40,7 @@ const EAGER_RELOAD_SECONDS: u64 = 10;
 impl ClientTls {
     /// Trusts the CAs in the file `ca`, or by default those of the system. `certificate_dir`
     /// contains `tls.crt` and `tls.key` for servers that require a client certificate.
-    pub fn new(ca: Option<&Path>, certificate_dir: Option<&Path>) -> Result<Self, String> {
+    pub fn new(ca: Option<&Path>, certificate_dir: Option<&Path>) -> anyhow::Result<Self> {
         let (ca, dir) = (ca.map(Path::to_owned), certificate_dir.map(Path::to_owned));
         let pair = dir
             .iter()
@@ -49,7 +49,7 @@ impl ClientTls {
         let parse = move |contents: &[Vec<u8>]| {
             let mut config = match ca.as_ref().zip(contents.last()) {
                 Some((path, file)) => config_with_ca(path, file)?,
-                None => outgoing()?,
+                None => outgoing().map_err(anyhow::Error::msg)?,
             };
             let mut expires_at = i64::MAX;
             if let (Some(dir), [certificate, key, ..]) = (&dir, contents) {
@@ -101,9 +101,9 @@ pub fn connect_blocking(
 ) -> io::Result<impl Read + Write + use<>> {
     let config = match ca {
         Some(path) => crate::reload::read_file(path).and_then(|file| config_with_ca(path, &file)),
-        None => outgoing(),
+        None => outgoing().map_err(anyhow::Error::msg),
     };
-    let config = Arc::new(config.map_err(io::Error::other)?);
+    let config = Arc::new(config.map_err(|error| io::Error::other(format!("{error:#}")))?);
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let mut connection = ClientConnection::new(config, name).map_err(io::Error::other)?;
     while connection.is_handshaking() {
@@ -114,12 +114,11 @@ pub fn connect_blocking(
     Ok(StreamOwned::new(connection, socket))
 }
 
-fn config_with_ca(path: &Path, file: &[u8]) -> Result<ClientConfig, String> {
+fn config_with_ca(path: &Path, file: &[u8]) -> anyhow::Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(parse_certificates(path, file)?);
     let builder = ClientConfig::builder_with_provider(crypto_provider())
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
+        .with_safe_default_protocol_versions()?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 

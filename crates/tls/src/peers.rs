@@ -11,6 +11,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use anyhow::{Context as _, anyhow, bail};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     ServerConfig, SignatureScheme,
@@ -91,7 +92,7 @@ impl PeerTls {
     /// If `allowed_names` is not empty, the other side's certificate must be valid for one of them.
     /// Otherwise, the connecting side checks it against the dialed host, and the accepting side
     /// checks no name.
-    pub fn open(dir: PathBuf, allowed_names: &[String]) -> Result<Self, String> {
+    pub fn open(dir: PathBuf, allowed_names: &[String]) -> anyhow::Result<Self> {
         let allowed_names = allowed_names
             .iter()
             .map(|name| parse_server_name(name))
@@ -122,7 +123,7 @@ impl PeerTls {
     /// Verifies the loaded certificate as a peer with the same CAs and allowed names would, if it
     /// dialed this node at `host` now.
     pub fn verify_own_certificate(&self, host: &str) -> Result<(), String> {
-        let name = parse_server_name(host)?;
+        let name = parse_server_name(host).map_err(|error| format!("{error:#}"))?;
         let material = self.material.get();
         let Some((leaf, intermediates)) = material.pair.key.cert.split_first() else {
             return Err("no certificate found".to_owned());
@@ -153,8 +154,8 @@ impl PeerTls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let server_name = self::parse_server_name(host).map_err(|reason| HandshakeError {
-            reason,
+        let server_name = self::parse_server_name(host).map_err(|error| HandshakeError {
+            reason: format!("{error:#}"),
             peer_is_plaintext: false,
         })?;
         let (verifier, rejection) = self.verifier();
@@ -246,13 +247,13 @@ impl PeerTls {
 
 const ALPN_HTTP2: &[u8] = b"h2";
 
-fn parse_server_name(name: &str) -> Result<ServerName<'static>, String> {
+fn parse_server_name(name: &str) -> anyhow::Result<ServerName<'static>> {
     let bare = name
         .strip_prefix('[')
         .and_then(|name| name.strip_suffix(']'))
         .unwrap_or(name);
     let name = ServerName::try_from(bare.trim_end_matches('.').to_owned());
-    name.map_err(|_| format!("{bare:?} is not a valid host name"))
+    name.map_err(|_| anyhow!("{bare:?} is not a valid host name"))
 }
 
 /// Checks a certificate against `allowed_names` or, if there are none, against the dialed name.
@@ -274,14 +275,13 @@ fn verify_name(
 }
 
 impl TlsMaterial {
-    fn parse(dir: &Path, files: &[Vec<u8>]) -> Result<Self, String> {
+    fn parse(dir: &Path, files: &[Vec<u8>]) -> anyhow::Result<Self> {
         let [certificate, key, cas] = files else {
-            return Err("expected three files".to_owned());
+            bail!("expected three files");
         };
         let pair = certificates::parse_pair(dir, certificate, key)?;
         let cas = certificates::parse_cas(dir, cas)?;
-        certificates::verify_chain(&pair, &cas)
-            .map_err(|reason| format!("{}: {reason}", dir.display()))?;
+        certificates::verify_chain(&pair, &cas).with_context(|| dir.display().to_string())?;
         let lifetimes = [pair.lifetimes.as_slice(), cas.lifetimes.as_slice()].concat();
         Ok(Self {
             pair,

@@ -13,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use anyhow::Context as _;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use trellis_limits::text;
@@ -39,7 +40,7 @@ struct Inner<T> {
     source: Mutex<Source<T>>,
 }
 
-type Parser<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send>;
+type Parser<T> = Box<dyn Fn(&[Vec<u8>]) -> anyhow::Result<T> + Send>;
 
 struct Source<T> {
     files: Vec<PathBuf>,
@@ -58,8 +59,8 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     pub fn new(
         label: &'static str,
         files: Vec<PathBuf>,
-        parse: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + 'static,
-    ) -> Result<Self, String> {
+        parse: impl Fn(&[Vec<u8>]) -> anyhow::Result<T> + Send + 'static,
+    ) -> anyhow::Result<Self> {
         let contents = read_all(&files)?;
         let reloadable = Self(Arc::new(Inner {
             label,
@@ -76,8 +77,7 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         let inner = Arc::downgrade(&reloadable.0);
         thread::Builder::new()
             .name("trellis-files".to_owned())
-            .spawn(move || poll_files(&inner))
-            .map_err(|error| error.to_string())?;
+            .spawn(move || poll_files(&inner))?;
         Ok(reloadable)
     }
 
@@ -153,7 +153,8 @@ impl<T> Inner<T> {
                     tracing::info!("{label}: the files match the loaded ones again");
                 }
             }
-            Err(reason) => {
+            Err(error) => {
+                let reason = format!("{error:#}");
                 let since = *source.invalid_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= grace_period
                     && self.reload_error.read().as_ref() != Some(&reason)
@@ -170,12 +171,12 @@ impl<T> Inner<T> {
     }
 }
 
-fn read_all(files: &[PathBuf]) -> Result<Vec<Vec<u8>>, String> {
+fn read_all(files: &[PathBuf]) -> anyhow::Result<Vec<Vec<u8>>> {
     files.iter().map(|path| read_file(path)).collect()
 }
 
-pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+pub(crate) fn read_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     text::read_file(path)
         .map(String::into_bytes)
-        .map_err(|error| format!("{} cannot be read: {error}", path.display()))
+        .with_context(|| format!("{} cannot be read", path.display()))
 }

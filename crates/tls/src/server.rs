@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use anyhow::bail;
 use rustls::{
     ServerConfig,
     server::{
@@ -72,7 +73,7 @@ impl ServerTls {
         port: &'static str,
         dir: PathBuf,
         clients: ClientCertificates,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let mut files = vec![
             dir.join(certificates::CERTIFICATE_FILE),
             dir.join(certificates::KEY_FILE),
@@ -140,9 +141,9 @@ impl ServerTls {
 }
 
 impl ServerTlsMaterial {
-    fn parse(dir: &Path, files: &[Vec<u8>]) -> Result<Self, String> {
+    fn parse(dir: &Path, files: &[Vec<u8>]) -> anyhow::Result<Self> {
         let [certificate, key, cas @ ..] = files else {
-            return Err("expected two files".to_owned());
+            bail!("expected two files");
         };
         let pair = certificates::parse_pair(dir, certificate, key)?;
         let mut expires_at = pair.expires_at;
@@ -155,12 +156,11 @@ impl ServerTlsMaterial {
                 lifetimes.extend(cas.lifetimes);
                 let verifier =
                     WebPkiClientVerifier::builder_with_provider(cas.roots, crypto_provider());
-                verifier.build().map_err(|error| error.to_string())?
+                verifier.build()?
             }
         };
         let mut config = ServerConfig::builder_with_provider(crypto_provider())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
+            .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(LoggingVerifier::new(verifier))
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair.key)));
         // Send no session tickets. A client that writes a command and closes would leave them

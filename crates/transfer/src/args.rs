@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 use trellis_cli::{client::Credentials, confirm::ConfirmArgs, units::seconds_within};
-use trellis_types::TubeName;
+use trellis_types::{TubeName, TubeNameError};
 
 /// Arguments of `trellis import`.
 #[derive(Debug, Args)]
@@ -79,6 +79,6 @@ pub struct ExportArgs {
     pub json: bool,
 }
 
-fn tube(text: &str) -> Result<TubeName, String> {
-    TubeName::parse(text.as_bytes()).map_err(|error| error.to_string())
+fn tube(text: &str) -> Result<TubeName, TubeNameError> {
+    TubeName::parse(text.as_bytes())
 }

@@ -218,7 +218,7 @@ fn plan_restore(
         .managed
         .selected(&args.tubes)
         .any(|name| earlier_runs.is_unfinished(name));
-    let api = match api::find(args, target) {
+    let api = match api::find(args, target).map_err(|error| format!("{error:#}")) {
         Ok(api) => api,
         Err(reason) if args.api.is_some() || must_restore => {
             return Err(Failure::new(Exit::Failed, reason));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand, ValueEnum, builder::PossibleValue};
 use jiff::{SignedDuration, Timestamp};
 use trellis_api::{
@@ -406,34 +407,34 @@ fn search_states() -> Vec<PossibleValue> {
         .collect()
 }
 
-fn cause(text: &str) -> Result<String, String> {
+fn cause(text: &str) -> anyhow::Result<String> {
     match cause_of(text) {
         cause if cause == text => Ok(cause),
-        cause => Err(format!(
-            "its cause is {cause:?}; pass that to match similar errors too, or use --error"
-        )),
+        cause => {
+            bail!("its cause is {cause:?}; pass that to match similar errors too, or use --error")
+        }
     }
 }
 
 /// Parses a time, or a duration that counts back from now.
-fn time(text: &str) -> Result<Timestamp, String> {
+fn time(text: &str) -> anyhow::Result<Timestamp> {
     let ago = |seconds: u32| {
         Timestamp::now()
             .checked_sub(SignedDuration::from_secs(seconds.into()))
             .ok()
     };
     let time = text.parse().ok().or_else(|| ago(seconds(text).ok()?));
-    time.ok_or_else(|| {
-        "expected a time with a zone, such as 2027-01-04T10:00:00Z, or a duration such as 5m, 2h, 7d".to_owned()
-    })
+    time.context(
+        "expected a time with a zone, such as 2027-01-04T10:00:00Z, or a duration such as 5m, 2h, 7d",
+    )
 }
 
-pub(super) fn range(text: &str) -> Result<Range, String> {
+pub(super) fn range(text: &str) -> anyhow::Result<Range> {
     match seconds(text) {
         Ok(3_600) => Ok(Range::Hour),
         Ok(86_400) => Ok(Range::Day),
         Ok(604_800) => Ok(Range::Week),
-        _ => Err("expected 1h, 24h or 7d".to_owned()),
+        _ => bail!("expected 1h, 24h or 7d"),
     }
 }
 

@@ -162,7 +162,7 @@ impl SettingsArgs {
             .cloned()
             .unwrap_or_default();
         for (name, value) in &self.sqs_attribute {
-            let invalid = |detail| Problem::malformed("sqs", detail);
+            let invalid = |error: anyhow::Error| Problem::malformed("sqs", format!("{error:#}"));
             let translate = |queue: &String| sqs_attributes::translate(queue, name, &json!(value));
             // The translation validates the attribute against each queue's name, but its result is
             // the same for all.

@@ -2,6 +2,7 @@
 
 use std::{fmt::Display, fs::File, io, ops::Range, os::unix::fs::FileExt as _, path::Path};
 
+use anyhow::{Context as _, anyhow, bail};
 use rustix::fs::{FlockOperation, flock};
 use serde::Serialize;
 use toml::de::{DeTable, DeValue};
@@ -75,11 +76,11 @@ pub fn rewrite(file: &File, text: &str) -> io::Result<()> {
 }
 
 fn failure(path: &Path, exit: Exit, reason: impl Display) -> Failure {
-    Failure::new(exit, format!("{}: {reason}", path.display()))
+    Failure::new(exit, format!("{}: {reason:#}", path.display()))
 }
 
-fn parse(text: &str) -> Result<Vec<Entry>, String> {
-    let root = DeTable::parse(text).map_err(|error| error.message().to_owned())?;
+fn parse(text: &str) -> anyhow::Result<Vec<Entry>> {
+    let root = DeTable::parse(text).map_err(|error| anyhow!(error.message().to_owned()))?;
     let tables = root
         .get_ref()
         .get("token")
@@ -107,12 +108,12 @@ fn parse(text: &str) -> Result<Vec<Entry>, String> {
         });
     entries
         .collect::<Option<_>>()
-        .ok_or_else(|| "each [[token]] needs an id, a name and rights".to_owned())
+        .context("each [[token]] needs an id, a name and rights")
 }
 
 /// Returns the text without the entry `id`. Other entries, and comments outside this one, are
 /// unchanged.
-fn remove_entry(text: &str, entries: &[Entry], id: &str) -> Result<String, String> {
+fn remove_entry(text: &str, entries: &[Entry], id: &str) -> anyhow::Result<String> {
     let mut text = text.to_owned();
     for entry in entries.iter().rev().filter(|entry| entry.id == id) {
         let rest = &text[entry.span.end..];
@@ -122,9 +123,7 @@ fn remove_entry(text: &str, entries: &[Entry], id: &str) -> Result<String, Strin
     let remaining = entries.iter().filter(|entry| entry.id != id).count();
     match parse(&text) {
         Ok(parsed) if parsed.len() == remaining => Ok(text),
-        _ => Err(
-            "the token is not in a [[token]] table of its own; remove it with an editor".to_owned(),
-        ),
+        _ => bail!("the token is not in a [[token]] table of its own; remove it with an editor"),
     }
 }
 
@@ -146,8 +145,8 @@ mod tests {
         let entries = parse(&text).expect("a valid file");
         for id in ["a", "b", "c"] {
             assert_eq!(
-                remove_entry(&text, &entries, id),
-                Ok(text.replace(&entry(id), ""))
+                remove_entry(&text, &entries, id).expect(id),
+                text.replace(&entry(id), "")
             );
         }
         let inline = "token = [{ id = 'a', name = 'a', rights = [] }]";

@@ -19,6 +19,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::ensure;
 use clap::Args;
 use trellis_api::{
     Code, Operation as _,
@@ -134,14 +135,14 @@ pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
 }
 
 /// Validates `--name`, which is sent as an HTTP header.
-fn worker_name(text: &str) -> Result<String, String> {
+fn worker_name(text: &str) -> anyhow::Result<String> {
     let max = limits::WORKER_TEXT_BYTES_MAX;
     let is_printable = text.bytes().all(|byte| (b' '..=b'~').contains(&byte));
-    if is_printable && (1..=max).contains(&text.len()) {
-        Ok(text.to_owned())
-    } else {
-        Err(format!("expected 1 to {max} printable ASCII characters"))
-    }
+    ensure!(
+        is_printable && (1..=max).contains(&text.len()),
+        "expected 1 to {max} printable ASCII characters"
+    );
+    Ok(text.to_owned())
 }
 
 fn default_name() -> String {

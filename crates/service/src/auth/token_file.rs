@@ -3,6 +3,7 @@
 
 use std::{collections::HashMap, fmt, path::PathBuf, sync::Arc};
 
+use anyhow::anyhow;
 use http::{HeaderMap, header};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -97,7 +98,7 @@ struct FileEntry {
 
 impl AccessFile {
     /// Opens and watches the file.
-    pub fn open(path: PathBuf) -> Result<Self, String> {
+    pub fn open(path: PathBuf) -> anyhow::Result<Self> {
         let display_path = path.display().to_string();
         let read = move |files: &[Vec<u8>]| {
             parse_file(&files[0])
@@ -105,7 +106,7 @@ impl AccessFile {
                     entries,
                     hash: hash_entries(&files[0]),
                 })
-                .map_err(|reason| format!("{display_path}{reason}"))
+                .map_err(|reason| anyhow!("{display_path}{reason}"))
         };
         Reloadable::new("access file", vec![path], read).map(Self)
     }

@@ -6,6 +6,7 @@ pub(crate) mod lifetime;
 
 use std::{path::Path, sync::Arc};
 
+use anyhow::{Context as _, anyhow, bail};
 use rustls::{
     CertificateError, Error, RootCertStore,
     client::verify_server_cert_signed_by_trust_anchor,
@@ -61,17 +62,15 @@ pub(crate) fn parse_pair(
     dir: &Path,
     certificate: &[u8],
     key: &[u8],
-) -> Result<CertifiedPair, String> {
+) -> anyhow::Result<CertifiedPair> {
     let key_path = dir.join(KEY_FILE);
     let key_path = key_path.display();
     if key.windows(9).any(|part| part == b"ENCRYPTED") {
-        return Err(format!(
-            "{key_path} is encrypted; the key must not have a passphrase"
-        ));
+        bail!("{key_path} is encrypted; the key must not have a passphrase");
     }
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| match error {
-        PemError::NoItemsFound => format!("{key_path} contains no private key (PEM)"),
-        other => format!("{key_path} contains no readable private key: {other}"),
+        PemError::NoItemsFound => anyhow!("{key_path} contains no private key (PEM)"),
+        other => anyhow!(other).context(format!("{key_path} contains no readable private key")),
     })?;
     let path = dir.join(CERTIFICATE_FILE);
     let chain = parse_certificates(&path, certificate)?;
@@ -81,14 +80,14 @@ pub(crate) fn parse_pair(
             Some(bits) => format!("is an RSA key of {bits} bits"),
             None => "is damaged or of an unsupported type".to_owned(),
         };
-        format!("{key_path} {cause}; use RSA (2048 to 4096 bits), ECDSA (P-256, P-384) or Ed25519")
+        anyhow!("{key_path} {cause}; use RSA (2048 to 4096 bits), ECDSA (P-256, P-384) or Ed25519")
     })?;
     let matches_key = |certificate: &CertificateDer<'static>| {
         let candidate = CertifiedKey::new(vec![certificate.clone()], Arc::clone(&signing_key));
         candidate.keys_match().is_ok()
     };
     let leaf_index = chain.iter().position(matches_key);
-    let leaf_index = leaf_index.ok_or_else(|| {
+    let leaf_index = leaf_index.with_context(|| {
         // rustls cannot compare the key of a certificate below X.509 version 3. Report that cause
         // instead of a mismatch.
         if chain.iter().any(describe::is_old_version) {
@@ -117,7 +116,7 @@ pub(crate) fn parse_pair(
 }
 
 /// Parses the contents of the CA file. `dir` is used only in error messages.
-pub(crate) fn parse_cas(dir: &Path, file: &[u8]) -> Result<TrustedCas, String> {
+pub(crate) fn parse_cas(dir: &Path, file: &[u8]) -> anyhow::Result<TrustedCas> {
     let path = dir.join(CA_FILE);
     let mut roots = RootCertStore::empty();
     let mut expires_at = i64::MAX;
@@ -129,12 +128,9 @@ pub(crate) fn parse_cas(dir: &Path, file: &[u8]) -> Result<TrustedCas, String> {
         expires_at = expires_at
             .min(describe::validity(&certificate).map_or(i64::MAX, |(_, not_after)| not_after));
         let description = describe::summary(&certificate);
-        roots.add(certificate).map_err(|error| {
-            format!(
-                "{}: {description} is not a valid CA: {error}",
-                path.display()
-            )
-        })?;
+        roots
+            .add(certificate)
+            .with_context(|| format!("{}: {description} is not a valid CA", path.display()))?;
     }
     Ok(TrustedCas {
         roots: Arc::new(roots),
@@ -145,15 +141,17 @@ pub(crate) fn parse_cas(dir: &Path, file: &[u8]) -> Result<TrustedCas, String> {
 
 /// Reads the certificates of a PEM file. An error names the file.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    parse_certificates(path, &crate::reload::read_file(path)?)
+    crate::reload::read_file(path)
+        .and_then(|file| parse_certificates(path, &file))
+        .map_err(|error| format!("{error:#}"))
 }
 
 pub(crate) fn parse_certificates(
     path: &Path,
     file: &[u8],
-) -> Result<Vec<CertificateDer<'static>>, String> {
+) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(file).collect();
-    let parsed = parsed.map_err(|error| format!("{} is not valid PEM: {error}", path.display()))?;
+    let parsed = parsed.with_context(|| format!("{} is not valid PEM", path.display()))?;
     // The parser ignores a marker that is not at the start of a line, and with it a certificate.
     const MARKER: &[u8] = b"-----BEGIN CERTIFICATE-----";
     if file
@@ -162,13 +160,13 @@ pub(crate) fn parse_certificates(
         .count()
         > parsed.len()
     {
-        return Err(format!(
+        bail!(
             "{} is not valid PEM: each BEGIN and END marker must be on a line of its own, without indentation",
             path.display()
-        ));
+        );
     }
     if parsed.is_empty() {
-        return Err(format!("{} contains no certificate (PEM)", path.display()));
+        bail!("{} contains no certificate (PEM)", path.display());
     }
     Ok(parsed)
 }
@@ -200,9 +198,9 @@ fn order_chain(
 ///
 /// A certificate outside its validity period passes, because that must not prevent a start.
 /// `PortMonitor` reports an expiry separately.
-pub(crate) fn verify_chain(pair: &CertifiedPair, cas: &TrustedCas) -> Result<(), String> {
+pub(crate) fn verify_chain(pair: &CertifiedPair, cas: &TrustedCas) -> anyhow::Result<()> {
     let Some((leaf, intermediates)) = pair.key.cert.split_first() else {
-        return Err("no certificate found".to_owned());
+        bail!("no certificate found");
     };
     let algorithms = crypto_provider().signature_verification_algorithms;
     let verify = |now| {
@@ -229,5 +227,5 @@ pub(crate) fn verify_chain(pair: &CertifiedPair, cas: &TrustedCas) -> Result<(),
         }
         verified => verified,
     };
-    verified.map_err(|error| describe::rejection_reason(leaf, &error))
+    verified.map_err(|error| anyhow!(describe::rejection_reason(leaf, &error)))
 }

@@ -24,7 +24,7 @@ fn temp_dir() -> TempDir {
 
 fn open(dir: &Path, names: &[&str]) -> Result<PeerTls, String> {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-    PeerTls::open(dir.to_owned(), &names)
+    PeerTls::open(dir.to_owned(), &names).map_err(|error| format!("{error:#}"))
 }
 
 /// Creates a node with a certificate for `names` that `authority` issued. The node trusts both

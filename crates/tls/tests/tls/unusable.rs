@@ -15,7 +15,7 @@ fn open_error(certificate: &str, key: &str) -> String {
         directory.path().to_owned(),
         ClientCertificates::None,
     );
-    opened.expect_err("the certificate is rejected")
+    format!("{:#}", opened.expect_err("the certificate is rejected"))
 }
 
 #[test]

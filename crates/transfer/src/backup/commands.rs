@@ -2,6 +2,7 @@
 
 use std::{fs, io::ErrorKind, path::Path, time::Instant};
 
+use anyhow::{anyhow, bail};
 use serde_json::{Value, json};
 use trellis_api::admin::GroupsOverview;
 use trellis_cli::{
@@ -52,8 +53,8 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
     // The backup is already stored, so a failure of this check is only a warning.
     match other_groups(&admin, report.summary.group()) {
         Ok(others) => report.summary.other_groups = Some(others),
-        Err(reason) => notice(&format!(
-            "warning: cannot check whether the cluster has other shards, which only {SAVE_ALL} would cover: {reason}"
+        Err(error) => notice(&format!(
+            "warning: cannot check whether the cluster has other shards, which only {SAVE_ALL} would cover: {error:#}"
         )),
     }
     if let Some(warning) = report.summary.partial_warning() {
@@ -71,14 +72,14 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
 }
 
 /// Asks the node for the shards other than `saved`.
-fn other_groups(admin: &Client, saved: Option<GroupId>) -> Result<Vec<GroupId>, String> {
+fn other_groups(admin: &Client, saved: Option<GroupId>) -> anyhow::Result<Vec<GroupId>> {
     let overview: GroupsOverview = (admin.get("/v1/groups"))
         .and_then(|response| response.parse())
-        .map_err(|failure| failure.message)?;
+        .map_err(|failure| anyhow!(failure.message))?;
     let groups = overview.groups.iter().map(|listed| listed.group);
     let (own, others): (Vec<_>, Vec<_>) = groups.partition(|group| Some(*group) == saved);
     if own.is_empty() {
-        return Err("the node does not list the shard that was saved".to_owned());
+        bail!("the node does not list the shard that was saved");
     }
     Ok(others)
 }

@@ -152,7 +152,7 @@ pub fn with_latest<T>(
         let lineage = choose_lineage(&owners, group).map_err(|contents| {
             Failure::new(
                 Exit::Failed,
-                format!("{} contains {contents}", path.display()),
+                format!("{} contains {contents:#}", path.display()),
             )
         })?;
         let chosen = owners.iter().find(|owner| owner.lineage == lineage);

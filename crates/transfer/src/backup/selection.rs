@@ -3,6 +3,7 @@
 //! A restore or recovery gives a cluster a new ID, so the backups of one shard can name several
 //! clusters. They share a *lineage*: the first cluster from which they all descend.
 
+use anyhow::bail;
 use trellis_rpc::ClusterId;
 use trellis_types::GroupId;
 
@@ -21,7 +22,7 @@ pub(super) struct Owner {
 pub(super) fn choose_lineage(
     owners: &[Owner],
     group: Option<GroupId>,
-) -> Result<ClusterId, String> {
+) -> anyhow::Result<ClusterId> {
     // Among backups that descend from the same cluster, take the shard number from the newest.
     // Older ones may say 0, because a cluster is shard 0 until it joins a sharded cluster.
     let mut newest: Vec<Owner> = Vec::new();
@@ -44,10 +45,7 @@ pub(super) fn choose_lineage(
     let chosen = match candidates[..] {
         [] => {
             let group = group.unwrap_or_default();
-            return Err(format!(
-                "no backup of shard {group}, only of {}",
-                describe(&newest)
-            ));
+            bail!("no backup of shard {group}, only of {}", describe(&newest));
         }
         [chosen] => chosen,
         [first, ..] => {
@@ -56,7 +54,7 @@ pub(super) fn choose_lineage(
             } else {
                 "select a shard with --group, or name a file"
             };
-            return Err(format!("backups of {}: {remedy}", describe(&candidates)));
+            bail!("backups of {}: {remedy}", describe(&candidates));
         }
     };
     // If the backups alternate between two cluster IDs, both clusters were running at once. Refuse
@@ -65,10 +63,10 @@ pub(super) fn choose_lineage(
         .filter(|owner| owner.lineage == chosen.lineage)
         .skip_while(|owner| owner.cluster == chosen.cluster);
     match older.next() {
-        Some(other) if older.any(|owner| owner.cluster == chosen.cluster) => Err(format!(
+        Some(other) if older.any(|owner| owner.cluster == chosen.cluster) => bail!(
             "backups of two copies that ran at the same time, {}: name a file",
             describe(&[chosen, *other])
-        )),
+        ),
         _ => Ok(chosen.lineage),
     }
 }
@@ -84,7 +82,9 @@ mod tests {
             cluster: ClusterId(cluster),
             lineage: ClusterId(lineage),
         });
-        choose_lineage(&owners.collect::<Vec<_>>(), group.map(GroupId)).map(|lineage| lineage.0)
+        choose_lineage(&owners.collect::<Vec<_>>(), group.map(GroupId))
+            .map(|lineage| lineage.0)
+            .map_err(|error| format!("{error:#}"))
     }
 
     #[test]

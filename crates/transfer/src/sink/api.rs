@@ -2,6 +2,7 @@
 
 use std::{env, time::Duration};
 
+use anyhow::{anyhow, bail};
 use trellis_api::{Code, tokens::Access};
 use trellis_cli::client::{Client, Credentials, with_api_port};
 use trellis_wire::beanstalk::{Reply, Request};
@@ -13,8 +14,8 @@ use crate::{args::ImportArgs, client::BeanstalkClient};
 const PORT_OFFSET: u16 = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns a client for the target's HTTP API, or a message that explains why there is none.
-pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, String> {
+/// Returns a client for the target's HTTP API, or an error that explains why there is none.
+pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> anyhow::Result<Client> {
     find_for(&mut target.client, args.api.as_deref(), &args.credentials)
 }
 
@@ -27,14 +28,14 @@ pub(crate) fn find_for(
     client: &mut BeanstalkClient,
     given: Option<&str>,
     credentials: &Credentials,
-) -> Result<Client, String> {
+) -> anyhow::Result<Client> {
     let to = &client.address.clone();
     if client.stat("trellis-members").is_err() {
-        return Err(format!("{to} is a beanstalkd, which has no managed queues"));
+        bail!("{to} is a beanstalkd, which has no managed queues");
     }
     let marker = client
         .use_marker_tube()
-        .map_err(|connection_error| connection_error.to_string())?;
+        .map_err(|error| anyhow!("{error}"))?;
     // Check that `marker`, the temporary tube that identifies the cluster, exists. If the import
     // has no permission on that tube, `use` succeeds without creating it.
     let lacks_marker = matches!(
@@ -42,20 +43,22 @@ pub(crate) fn find_for(
         Ok(Reply::NotFound | Reply::UnknownCommand)
     );
     let connect = |address: &str, is_trusted: bool| {
-        let api =
-            Client::new(&with_api_port(address), credentials).map_err(|failure| failure.message)?;
+        let api = Client::new(&with_api_port(address), credentials)
+            .map_err(|failure| anyhow!(failure.message))?;
         match api.queue(marker.as_str()) {
-            Ok(None) if lacks_marker => Err(client
-                .refusal(Access::Produce, &"trellis-import-*", "recognize its API")
-                .to_string()),
-            Ok(None) => Err(format!(
+            Ok(None) if lacks_marker => Err(anyhow!(
+                client
+                    .refusal(Access::Produce, &"trellis-import-*", "recognize its API")
+                    .to_string()
+            )),
+            Ok(None) => Err(anyhow!(
                 "the API at {address} does not belong to the cluster at {to} (--to)"
             )),
             // A token that is limited to some queues cannot read the temporary tube that identifies
             // the cluster. An address from `TRELLIS_API` is then rejected, because it may name
             // another cluster, such as production during a test restore.
             Err(error) if !error.has_code(Code::NotAllowed) || !is_trusted => {
-                Err(error.failure.message)
+                Err(anyhow!(error.failure.message))
             }
             _ => Ok(api),
         }
@@ -75,10 +78,10 @@ pub(crate) fn find_for(
     ) {
         match connect(&address, is_trusted) {
             Ok(api) => return Ok(api),
-            Err(error) => reason += &format!("; {error}"),
+            Err(error) => reason += &format!("; {error:#}"),
         }
     }
-    Err(reason)
+    Err(anyhow!(reason))
 }
 
 /// Returns the default API address of the node at `to`, if an API responds there. The token is not

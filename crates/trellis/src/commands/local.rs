@@ -22,6 +22,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context as _;
 use rustix::process::Signal;
 use tokio::{
     process::{Child, Command},
@@ -229,8 +230,8 @@ impl LocalCluster {
                     }
                 }
                 ClusterEvent::SetupFinished(result) => {
-                    if let Err(reason) = result {
-                        self.print_progress(&reason);
+                    if let Err(error) = result {
+                        self.print_progress(&format!("{error:#}"));
                         // Exit if a test is waiting for the addresses, or the requested project
                         // file was not applied.
                         if self.addresses.is_some() || self.project_file.is_some() {
@@ -338,11 +339,10 @@ impl LocalCluster {
         let file = self.project_file.clone();
         tokio::spawn(async move {
             let setup = tokio::task::spawn_blocking(move || {
-                groups::connect(&first_nodes)
-                    .map_err(|reason| format!("cannot connect the shards: {reason}"))?;
+                groups::connect(&first_nodes).context("cannot connect the shards")?;
                 file.map_or(Ok(()), |file| project::apply(&file, first_nodes[0].api))
             });
-            let result = setup.await.unwrap_or_else(|error| Err(error.to_string()));
+            let result = setup.await.unwrap_or_else(|error| Err(error.into()));
             // The send fails only if the cluster is stopping.
             let _ = sender.send(ClusterEvent::SetupFinished(result)).await;
         });

@@ -235,7 +235,7 @@ fn load_tls(args: &ProxyArgs) -> Result<Option<ClientTls>, Failure> {
         let tls = ClientTls::new(args.ca.as_deref(), args.tls_dir.as_deref());
         return tls
             .map(Some)
-            .map_err(|error| Failure::new(Exit::Config, error));
+            .map_err(|error| Failure::new(Exit::Config, format!("{error:#}")));
     }
     if args.ca.is_some() || args.tls_dir.is_some() || args.tls_name.is_some() {
         let reason =

@@ -44,8 +44,8 @@ impl PortSecurity {
     /// name of its setting.
     pub(crate) fn open(settings: &Settings) -> Result<Self, Failure> {
         let config_failure = |key: &'static str| {
-            move |reason: String| {
-                Failure::new(Exit::Config, format!("configuration: {key}: {reason}"))
+            move |error: anyhow::Error| {
+                Failure::new(Exit::Config, format!("configuration: {key}: {error:#}"))
             }
         };
         let security = &settings.security;

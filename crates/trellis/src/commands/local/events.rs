@@ -14,7 +14,7 @@ pub(super) enum ClusterEvent {
     /// The node's restart delay has elapsed.
     Restart(usize),
     /// The result of connecting the Raft groups and applying the project file.
-    SetupFinished(Result<(), String>),
+    SetupFinished(anyhow::Result<()>),
 }
 
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);

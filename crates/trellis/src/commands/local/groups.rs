@@ -1,5 +1,6 @@
 //! Connects the Raft groups of `trellis local --groups` into one sharded cluster.
 
+use anyhow::anyhow;
 use serde_json::json;
 use trellis_api::admin::GroupsOverview;
 use trellis_cli::client::{Client, Credentials};
@@ -8,14 +9,14 @@ use super::ports::Ports;
 
 /// Adds the other groups to the routing table of the first, skipping those that it already lists.
 /// `groups` holds the ports of one node of each group.
-pub(super) fn connect(groups: &[Ports]) -> Result<(), String> {
+pub(super) fn connect(groups: &[Ports]) -> anyhow::Result<()> {
     let Some((first, others)) = groups
         .split_first()
         .filter(|(_, others)| !others.is_empty())
     else {
         return Ok(());
     };
-    let result = |failure: crate::exit::Failure| failure.message;
+    let result = |failure: crate::exit::Failure| anyhow!(failure.message);
     let admin = Client::new(
         &format!("127.0.0.1:{}", first.admin),
         &Credentials::default(),

@@ -6,9 +6,11 @@ use std::{
     process::{Command, Stdio},
 };
 
+use anyhow::{Context as _, ensure};
+
 /// Runs `trellis apply` against a local API port. Its report goes to standard error, because an
 /// ephemeral cluster reserves standard output for its addresses.
-pub(super) fn apply(file: &Path, api_port: u16) -> Result<(), String> {
+pub(super) fn apply(file: &Path, api_port: u16) -> anyhow::Result<()> {
     let run = || {
         Command::new(std::env::current_exe()?)
             .args(["apply", "--api", &format!("127.0.0.1:{api_port}"), "--file"])
@@ -17,9 +19,7 @@ pub(super) fn apply(file: &Path, api_port: u16) -> Result<(), String> {
             .stdout(io::stderr())
             .status()
     };
-    match run() {
-        Ok(status) if status.success() => Ok(()),
-        Ok(_) => Err(format!("cannot apply {}", file.display())),
-        Err(error) => Err(format!("cannot run `trellis apply`: {error}")),
-    }
+    let status = run().context("cannot run `trellis apply`")?;
+    ensure!(status.success(), "cannot apply {}", file.display());
+    Ok(())
 }
