@@ -22,7 +22,9 @@ fn a_configuration_and_an_access_file_may_be_utf_16() {
         .ok("config check --config trellis.toml")
         .expect_exit(0, "first is valid");
 
+    let before = fs::read(&access).expect("the file");
     shell.ok("token create bob --rights read --file access.toml");
+    assert!(fs::read(&access).expect("the file").starts_with(&before));
     let listed = shell.ok("token list --file access.toml").out;
     assert!(listed.contains("ann") && listed.contains("bob"), "{listed}");
     shell.ok("config check --config trellis.toml");

@@ -1,4 +1,4 @@
-//! Reads an access file, and removes entries from it.
+//! Reads an access file, and adds and removes entries.
 
 use std::{fmt::Display, fs::File, io, ops::Range, os::unix::fs::FileExt as _, path::Path};
 
@@ -57,15 +57,44 @@ impl<'a> TokenFile<'a> {
     }
 }
 
-/// Replaces the contents of an access file, in UTF-8. The file is rewritten in place, which keeps
-/// its owner and mode, and is visible in containers that mount it.
-pub fn rewrite(file: &File, text: &str) -> io::Result<()> {
-    if text.len() > text::FILE_BYTES_MAX {
+/// Appends `addition` to an access file whose text is `existing`, in the file's own encoding.
+///
+/// No existing byte changes, so a power loss cannot damage an entry. Renaming a new file over it
+/// would be as safe, but a container that mounts the file would never see a change again.
+pub fn append(file: &File, existing: &str, addition: &str) -> io::Result<()> {
+    check_size(existing.len() + addition.len())?;
+    let end = file.metadata()?.len();
+    let mut start = [0; 2];
+    if end >= 2 {
+        file.read_exact_at(&mut start, 0)?;
+    }
+    file.write_all_at(&encode(addition, start), end)?;
+    file.sync_all()
+}
+
+/// Encodes `text` for a file that begins with the bytes `start`.
+fn encode(text: &str, start: [u8; 2]) -> Vec<u8> {
+    match start {
+        [0xff, 0xfe] => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        [0xfe, 0xff] => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        _ => text.as_bytes().to_vec(),
+    }
+}
+
+fn check_size(bytes: usize) -> io::Result<()> {
+    if bytes > text::FILE_BYTES_MAX {
         return Err(io::Error::other(format!(
             "it would exceed the limit of {} bytes",
             text::FILE_BYTES_MAX
         )));
     }
+    Ok(())
+}
+
+/// Replaces the contents of an access file, in UTF-8. The file is rewritten in place, which keeps
+/// its owner and mode, and is visible in containers that mount it.
+fn rewrite(file: &File, text: &str) -> io::Result<()> {
+    check_size(text.len())?;
     // The new text is padded to the old length, so that the file is valid even if it is read before
     // the truncation.
     let padding = file.metadata()?.len().saturating_sub(text.len() as u64);
@@ -80,7 +109,12 @@ fn failure(path: &Path, exit: Exit, reason: impl Display) -> Failure {
 }
 
 fn parse(text: &str) -> anyhow::Result<Vec<Entry>> {
-    let root = DeTable::parse(text).map_err(|error| anyhow!(error.message().to_owned()))?;
+    let root = DeTable::parse(text).map_err(|error| {
+        // The error's own text quotes the line, which may hold a secret.
+        let before = error.span().and_then(|span| text.get(..span.start));
+        let line = before.map_or(1, |before| before.matches('\n').count() + 1);
+        anyhow!("line {line}: {}", error.message())
+    })?;
     let tables = root
         .get_ref()
         .get("token")
@@ -130,6 +164,30 @@ fn remove_entry(text: &str, entries: &[Entry], id: &str) -> anyhow::Result<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_addition_has_the_encoding_of_the_file() {
+        let saved: [&[u8]; 4] = [
+            b"a\n",
+            b"\xef\xbb\xbfa\n",
+            b"\xff\xfea\0\n\0",
+            b"\xfe\xff\0a\0\n",
+        ];
+        for saved in saved {
+            let mut bytes = saved.to_vec();
+            bytes.extend(encode("ü", [saved[0], saved[1]]));
+            assert_eq!(text::read(bytes.as_slice()).expect("text"), "a\nü");
+        }
+    }
+
+    #[test]
+    fn a_syntax_error_names_its_line_without_quoting_it() {
+        let error =
+            parse("[[token]]\r\nid = 'a'\r\nsqs_salt = 'hidden' x\r\n").expect_err("invalid TOML");
+        let message = format!("{error:#}");
+        assert!(message.starts_with("line 3: "), "{message}");
+        assert!(!message.contains("hidden"), "{message}");
+    }
 
     #[test]
     fn removing_an_entry_keeps_the_others_and_their_comments() {
