@@ -4,6 +4,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
 
+use crate::output::format_duration;
+
 /// Returns the system clock's Unix time in milliseconds.
 pub fn now_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -16,15 +18,9 @@ pub fn format_time(ms: u64) -> String {
     format!("{time:.0}")
 }
 
-/// Formats the time since the Unix time `ms`, for example as `3 h`.
+/// Formats the time since the Unix time `ms`, for example as `3h`.
 pub fn format_age(ms: u64) -> String {
-    let seconds = now_ms().saturating_sub(ms) / 1000;
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3600),
-        _ => format!("{} days", seconds / 86_400),
-    }
+    format_duration(now_ms().saturating_sub(ms) / 1000)
 }
 
 #[cfg(test)]

@@ -21,14 +21,14 @@ use trellis_cli::{
     client::Client,
     exit::{Exit, Failure},
     interrupt::interrupt_flag,
-    output::print,
+    output::{format_duration, print},
 };
 
 use crate::{
     job::{Job, check_size},
     progress::Progress,
     progress_file::ProgressFile,
-    report::{Report, duration_text, with_commas},
+    report::{Report, with_commas},
     server_error::ServerError,
     sink::server::{PutOutcome, Target},
 };
@@ -217,8 +217,8 @@ impl Copier {
                 with_commas(rate as u64)
             );
             if rate >= 1.0 {
-                let time = Duration::from_secs_f64(remaining as f64 / rate);
-                line += &format!(", {} remaining", duration_text(time));
+                let seconds = (remaining as f64 / rate).ceil() as u64;
+                line += &format!(", {} remaining", format_duration(seconds));
             }
             line
         });

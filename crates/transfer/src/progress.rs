@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytesize::ByteSize;
 use trellis_store::BackupReader;
 
 const CLEAR_LINE: &str = "\r\x1b[K";
@@ -49,13 +50,14 @@ impl Progress {
     /// Shows how much of a backup has been read.
     pub fn update_backup(&mut self, action: &str, reader: &BackupReader<impl Read>) {
         self.update(|elapsed| {
-            let (jobs, mib) = (reader.jobs(), reader.bytes_read() >> 20);
+            let jobs = reader.jobs();
+            let size = ByteSize(reader.bytes_read());
             if !reader.header().only_tubes.is_empty() {
-                return format!("{action}: {jobs} jobs, {mib} MiB");
+                return format!("{action}: {jobs} jobs, {size}");
             }
             let total = reader.header().jobs.max(jobs);
             let seconds_left = elapsed * (total - jobs) as f64 / jobs.max(1) as f64;
-            format!("{action}: {jobs} of {total} jobs, {mib} MiB, {seconds_left:.0} s left")
+            format!("{action}: {jobs} of {total} jobs, {size}, {seconds_left:.0} s left")
         });
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 use trellis_cli::{
     exit::Failure,
-    output::{notice, print},
+    output::{format_milliseconds, notice, print},
 };
 use trellis_types::{TubeName, shell_word};
 
@@ -74,7 +74,7 @@ impl Report {
             "{} {} in {}\n",
             job_count_text(self.moved),
             if self.is_copy { "copied" } else { "moved" },
-            duration_text(elapsed)
+            format_milliseconds(elapsed.as_millis() as u64)
         );
         match self.remaining {
             Some(remaining) if remaining.total() > 0 => {
@@ -258,16 +258,6 @@ pub(crate) fn with_commas(number: u64) -> String {
     text
 }
 
-/// Formats a duration, as in `0.2 s`, `17 s`, `3 min` or `2 h`.
-pub(crate) fn duration_text(time: Duration) -> String {
-    match time.as_secs() {
-        0..=9 => format!("{:.1} s", time.as_secs_f64()),
-        short @ 10..=119 => format!("{short} s"),
-        long @ 120..=7_199 => format!("{} min", long / 60),
-        longer => format!("{} h", longer / 3_600),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -276,7 +266,5 @@ mod tests {
     fn numbers_are_readable() {
         let shown = [0, 999, 1_000, 1_234_567].map(with_commas);
         assert_eq!(shown, ["0", "999", "1,000", "1,234,567"]);
-        let times = [1, 17, 180, 7_200].map(|s| duration_text(Duration::from_secs(s)));
-        assert_eq!(times, ["1.0 s", "17 s", "3 min", "2 h"]);
     }
 }

@@ -70,7 +70,7 @@ pub(crate) fn excerpt(text: &str) -> String {
 }
 
 /// Formats seconds as `12s`, `5m`, `3h` or `2d`.
-pub(crate) fn format_duration(seconds: u64) -> String {
+pub fn format_duration(seconds: u64) -> String {
     match seconds {
         0..100 => format!("{seconds}s"),
         100..6_000 => format!("{}m", seconds / 60),
@@ -80,7 +80,7 @@ pub(crate) fn format_duration(seconds: u64) -> String {
 }
 
 /// Formats milliseconds as `40ms`, `2.5s` or `5m`.
-pub(crate) fn format_milliseconds(ms: u64) -> String {
+pub fn format_milliseconds(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms}ms"),
         1_000..10_000 => format!("{}.{}s", ms / 1_000, ms % 1_000 / 100),

@@ -2,6 +2,7 @@
 
 use std::io::Read;
 
+use bytesize::ByteSize;
 use serde::Serialize;
 use trellis_cli::{output::job_count, utc};
 use trellis_rpc::{ClusterId, pb};
@@ -183,11 +184,11 @@ pub(super) struct SavedBackup {
 impl SavedBackup {
     pub(super) fn to_text(&self) -> String {
         let mut text = format!(
-            "{} saved to {} in {:.1} s ({} MiB)\n",
+            "{} saved to {} in {:.1} s ({})\n",
             job_count(self.summary.jobs().unwrap_or_default()),
             self.summary.file,
             self.seconds,
-            self.summary.bytes >> 20,
+            ByteSize(self.summary.bytes),
         );
         for name in &self.removed {
             text.push_str(&format!("deleted {name}\n"));
@@ -243,6 +244,6 @@ mod tests {
             "ancestors buried bytes cluster delayed digest feature_level file group index job_bytes \
              jobs name node ready removed reserved seconds term version whole written written_ms"
         );
-        assert_eq!(saved.to_text(), "0 jobs saved to a in 2.0 s (0 MiB)\n");
+        assert_eq!(saved.to_text(), "0 jobs saved to a in 2.0 s (0 B)\n");
     }
 }
