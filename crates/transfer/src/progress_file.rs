@@ -90,15 +90,18 @@ fn read_description(lines: impl BufRead, path: &Path, description: &str) -> Resu
     if description.as_bytes().starts_with(&line) {
         return Ok(0);
     }
-    let text = line.strip_suffix(b"\n").unwrap_or(&line);
-    if text == description.as_bytes() {
+    // People edit this line, and their editor may add a byte order mark and carriage returns.
+    let text = String::from_utf8_lossy(&line);
+    let text = text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n']);
+    if text == description && line.ends_with(b"\n") {
         return Ok(line.len() as u64);
     }
     let reason = format!(
-        "{} belongs to {:?}, not to {description:?}: use another file. If only the server's address has changed, \
+        "{} belongs to {text:?}, not to {description:?}: use another file. If only the server's address has changed, \
          edit the first line of the file",
-        path.display(),
-        String::from_utf8_lossy(text)
+        path.display()
     );
     Err(Failure::new(Exit::Usage, reason))
 }
@@ -168,7 +171,8 @@ impl ProgressFile {
                 break;
             };
             valid_bytes += read as u64;
-            if self.apply_line(&String::from_utf8_lossy(text)).is_none() {
+            let text = String::from_utf8_lossy(text);
+            if self.apply_line(text.trim_end_matches('\r')).is_none() {
                 let reason = format!("{}, line {number}: invalid progress record", path.display());
                 return Err(Failure::new(Exit::Damaged, reason));
             }
@@ -486,6 +490,15 @@ mod tests {
     }
 
     #[test]
+    fn a_file_that_an_editor_has_saved_with_a_mark_and_carriage_returns_is_read() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("progress");
+        fs::write(&path, "\u{feff}a to b\r\ntry 1@default\r\nput 1=11\r\n").expect("written");
+        let file = ProgressFile::open(Some(&path), "a to b", true).expect("it is accepted");
+        assert!(file.copied.is_some_and(|copied| copied.contains(&JobId(1))));
+    }
+
+    #[test]
     fn a_damaged_file_or_that_of_another_import_is_refused() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("progress");
@@ -514,8 +527,5 @@ mod tests {
             assert_eq!(opened.is_err(), before == after);
             assert_eq!(fs::read_to_string(&path).expect("a file"), after);
         }
-        fs::write(&path, "a to b\r\n").expect("written");
-        let refusal = ProgressFile::open(Some(&path), "a to b", false).expect_err("refused");
-        assert!(refusal.message.contains(r#""a to b\r""#), "{refusal:?}");
     }
 }

@@ -59,7 +59,7 @@ impl<'a> TokenFile<'a> {
 
 /// Appends `addition` to an access file whose text is `existing`, in the file's own encoding.
 ///
-/// No existing byte changes, so a power loss cannot damage an entry. Renaming a new file over it
+/// No existing byte changes, so a power loss cannot damage an earlier entry. Renaming a new file over it
 /// would be as safe, but a container that mounts the file would never see a change again.
 pub fn append(file: &File, existing: &str, addition: &str) -> io::Result<()> {
     check_size(existing.len() + addition.len())?;
@@ -68,7 +68,11 @@ pub fn append(file: &File, existing: &str, addition: &str) -> io::Result<()> {
     if end >= 2 {
         file.read_exact_at(&mut start, 0)?;
     }
-    file.write_all_at(&encode(addition, start), end)?;
+    if let Err(error) = file.write_all_at(&encode(addition, start), end) {
+        // Half an entry, as on a full disk, would make the whole file invalid.
+        file.set_len(end)?;
+        return Err(error);
+    }
     file.sync_all()
 }
 

@@ -264,7 +264,16 @@ pub(crate) fn decide_hello(
     if let Some(error) = same_cluster().find_map(|response| stop_reason(local, response)) {
         return HelloDecision::Stop(error);
     }
-    if let Err(error) = same_cluster().try_for_each(check_version) {
+    let newest = same_cluster()
+        .map(|response| &response.membership)
+        .chain([&local.membership])
+        .max_by_key(|membership| membership.position)
+        .filter(|membership| !membership.voters.is_empty());
+    // A removed node may still respond at a configured address, but takes no part in the cluster.
+    let mut members = same_cluster().filter(|response| {
+        newest.is_none_or(|membership| membership.members.contains_key(&response.from))
+    });
+    if let Err(error) = members.try_for_each(check_version) {
         return HelloDecision::Stop(error);
     }
     let mut duplicates =
@@ -286,11 +295,6 @@ pub(crate) fn decide_hello(
         };
     }
 
-    let newest = same_cluster()
-        .map(|response| &response.membership)
-        .chain([&local.membership])
-        .max_by_key(|membership| membership.position)
-        .filter(|membership| !membership.voters.is_empty());
     let leaderless: BTreeSet<NodeId> = same_cluster()
         .filter(|response| response.leader.is_none())
         .map(|response| response.from)

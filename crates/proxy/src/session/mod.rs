@@ -504,7 +504,9 @@ impl Session {
         let is_leaving = self.must_leave && self.link == Link::Active && can_move;
         self.leave_at = (is_leaving && has_other_node)
             .then(|| self.leave_at.unwrap_or(now + LAST_WRITES_TIMEOUT));
-        let is_overdue = self.leave_at.is_some_and(|at| now >= at);
+        // With shards, leaving could lose the reply to a write that cannot be repeated.
+        let is_unsharded = self.node.heartbeat.routing_version == 0;
+        let is_overdue = is_unsharded && self.leave_at.is_some_and(|at| now >= at);
 
         self.decode_next();
         self.advance_shutdown(now);

@@ -246,6 +246,18 @@ fn a_slow_node_that_sends_only_heartbeats_is_left_with_its_write_unanswered() {
 }
 
 #[test]
+fn with_shards_a_working_node_is_not_left_before_it_has_answered_a_write() {
+    let mut fixture = Fixture::new();
+    assert_ne!(fixture.client(PUT), "");
+    fixture.node("LEAVE");
+    for _ in 0..2 * LAST_WRITES_TIMEOUT.as_secs() {
+        (fixture.session).on_node_bytes(b"HEARTBEAT 5 1 true -\r\n", fixture.now);
+        assert_eq!(fixture.step(true), Step::Search);
+        fixture.now += Duration::from_secs(1);
+    }
+}
+
+#[test]
 fn a_job_of_another_group_ties_the_session_to_its_node() {
     let mut fixture = Fixture::new();
     fixture.reserve(REMOTE_JOB);

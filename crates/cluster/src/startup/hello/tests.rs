@@ -283,6 +283,24 @@ fn only_a_peer_before_the_previous_release_is_refused() {
 }
 
 #[test]
+fn a_removed_node_may_run_any_release() {
+    let leader = HelloResponse {
+        is_leader: true,
+        membership: membership(5, &[1, 2]),
+        ..response(2)
+    };
+    let removed = HelloResponse {
+        version: "0.7.0".to_owned(),
+        ..response(3)
+    };
+    let decision = decide(&restarted(), [leader, removed]);
+    assert!(
+        matches!(decision, HelloDecision::Participate(_)),
+        "{decision:?}"
+    );
+}
+
+#[test]
 fn responses_from_another_cluster_are_ignored() {
     let outsider = HelloResponse {
         version: "0.1.0".to_owned(),
