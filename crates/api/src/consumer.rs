@@ -46,8 +46,8 @@ pub struct NewConsumer {
              pattern = "^whsec_([A-Za-z0-9+/]{4}){8,20}([A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=|([A-Za-z0-9+/]{4})?([A-Za-z0-9+/][AQgw]==)?)$")]
     pub secret: Option<String>,
     /// For `url`: how many seconds an outage of the receiver costs no retries. Timeouts, and 5xx
-    /// responses other than 502 to 504, still count until the circuit breaker opens. 0 counts every
-    /// failure. If omitted, the current value is kept; the default is one day.
+    /// responses that do not report an outage, such as 500, still count until the circuit breaker
+    /// opens. 0 counts every failure. If omitted, the current value is kept; the default is one day.
     #[serde(
         default,
         deserialize_with = "integer",
@@ -56,12 +56,14 @@ pub struct NewConsumer {
     #[schema(value_type = u32, required = false, maximum = 2_592_000)]
     pub outage_grace_s: Option<u32>,
     /// For `url`: up to 16 headers, with 8 KiB in total, to send with every webhook. They replace
-    /// the current ones. If omitted, the current ones are kept.
+    /// the current ones. If omitted, the current ones are kept, and a URL with another scheme, host
+    /// or port is refused while there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     pub headers: Option<BTreeMap<String, String>>,
     /// For `url`: text that precedes the message ID in `webhook-id`, such as `eu-` for `eu-msg_41`.
-    /// If omitted, the current prefix is kept; an empty string removes it.
+    /// If omitted, a new webhook gets a random prefix, and an existing one keeps its own. An empty
+    /// string means no prefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, required = false, max_length = 32, pattern = "^[A-Za-z0-9_-]*$")]
     pub id_prefix: Option<String>,

@@ -2,21 +2,23 @@
 
 use std::{env, path::Path, sync::Arc};
 
-use rustls::{ClientConfig, RootCertStore, pki_types::CertificateDer};
-use rustls_platform_verifier::Verifier;
+use rustls::{
+    ClientConfig, RootCertStore, client::WebPkiServerVerifier, pki_types::CertificateDer,
+};
+use rustls_native_certs::{load_certs_from_paths, load_native_certs};
 
 use crate::{certificates::read_certificates, crypto_provider, self_signed::AllowSelfSigned};
 
-/// Returns a configuration that trusts the system's CAs, from `/etc/ssl/certs` or the file that
-/// `SSL_CERT_FILE` names. A server may also present one of the certificates in that file as its
-/// own.
+/// Returns a configuration that trusts the system's CAs, and those in `SSL_CERT_FILE` and
+/// `SSL_CERT_DIR`. A server may also present one of the certificates in that file as its own.
 ///
-/// Fails if the system's certificates cannot be loaded, for example because it has none.
+/// Fails if there is no CA at all.
 pub fn outgoing() -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_provider(Arc::clone(&crypto_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
-    let inner = Verifier::new(crypto_provider())
+    let inner = WebPkiServerVerifier::builder_with_provider(roots().into(), crypto_provider())
+        .build()
         .map_err(|error| format!("cannot load the system's trusted certificates: {error}"))?;
     let trusted = named_certificates().unwrap_or_else(|reason| {
         tracing::warn!(
@@ -30,6 +32,24 @@ pub fn outgoing() -> Result<ClientConfig, String> {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth())
+}
+
+fn roots() -> RootCertStore {
+    let mut sources = vec![load_native_certs()];
+    // With one of these variables, the call above loads nothing else. Trusting a private CA would
+    // then cut off all public servers.
+    if env::var_os("SSL_CERT_FILE").is_some() || env::var_os("SSL_CERT_DIR").is_some() {
+        let dirs = openssl_probe::candidate_cert_dirs();
+        sources.extend(dirs.map(|dir| load_certs_from_paths(None, Some(dir))));
+    }
+    let mut roots = RootCertStore::empty();
+    for source in sources {
+        for error in source.errors {
+            tracing::warn!(%error, "cannot load a trusted CA certificate");
+        }
+        roots.add_parsable_certificates(source.certs);
+    }
+    roots
 }
 
 /// Returns the certificates in the file that `SSL_CERT_FILE` names, or none if it is not set.
@@ -49,4 +69,36 @@ pub fn outgoing_without_roots() -> Result<ClientConfig, String> {
     Ok(builder
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_private_ca_adds_to_those_of_the_system() {
+        let private = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/tests/certificates/self-signed.crt"
+        );
+        // A test cannot safely change its own environment, so it runs again in a new process.
+        if env::var_os("SSL_CERT_FILE").is_none_or(|path| path != private) {
+            let output = Command::new(env::current_exe().expect("the test binary"))
+                .arg("a_private_ca_adds_to_those_of_the_system")
+                .env("SSL_CERT_FILE", private)
+                .env_remove("SSL_CERT_DIR")
+                .output()
+                .expect("a process");
+            assert!(output.status.success(), "{output:?}");
+            return;
+        }
+        let all = load_certs_from_paths(Some(private.as_ref()), Some("/etc/ssl/certs".as_ref()));
+        let mut expected = RootCertStore::empty();
+        expected.add_parsable_certificates(all.certs);
+        let trusted = roots().roots;
+        assert!(expected.len() > 1, "install ca-certificates");
+        assert!(expected.roots.iter().all(|root| trusted.contains(root)));
+    }
 }

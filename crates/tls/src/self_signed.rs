@@ -4,9 +4,12 @@
 //! certificate. Accepting it does not extend trust: the holder of a trusted CA key can already
 //! issue a certificate for any name.
 
+use std::sync::Arc;
+
 use rustls::{
     DigitallySignedStruct, Error, SignatureScheme,
     client::{
+        WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
@@ -19,12 +22,12 @@ use crate::certificates::describe;
 /// A verifier that accepts what `inner` accepts, and also a CA certificate in `trusted` if it is
 /// within its validity period and matches the server's name.
 #[derive(Debug)]
-pub(crate) struct AllowSelfSigned<V> {
-    pub inner: V,
+pub(crate) struct AllowSelfSigned {
+    pub inner: Arc<WebPkiServerVerifier>,
     pub trusted: Vec<CertificateDer<'static>>,
 }
 
-impl<V: ServerCertVerifier> ServerCertVerifier for AllowSelfSigned<V> {
+impl ServerCertVerifier for AllowSelfSigned {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -83,8 +86,7 @@ impl<V: ServerCertVerifier> ServerCertVerifier for AllowSelfSigned<V> {
 mod tests {
     use std::time::Duration;
 
-    use rustls::pki_types::pem::PemObject as _;
-    use rustls_platform_verifier::Verifier;
+    use rustls::{RootCertStore, pki_types::pem::PemObject as _};
 
     use super::*;
     use crate::crypto_provider;
@@ -94,10 +96,13 @@ mod tests {
         let pem = include_bytes!("../tests/certificates/self-signed.crt");
         let certificate = CertificateDer::from_pem_slice(pem).expect("a certificate");
         let (not_before, not_after) = describe::validity(&certificate).expect("a validity period");
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate.clone()).expect("a CA");
+        let inner = WebPkiServerVerifier::builder_with_provider(roots.into(), crypto_provider());
+        let inner = inner.build().expect("a verifier");
         let accepts = |is_trusted: bool, name: &'static str, time: i64| {
             let verifier = AllowSelfSigned {
-                inner: Verifier::new_with_extra_roots([certificate.clone()], crypto_provider())
-                    .expect("a verifier"),
+                inner: Arc::clone(&inner),
                 trusted: Vec::from_iter(is_trusted.then(|| certificate.clone())),
             };
             let name = ServerName::try_from(name).expect("a name");

@@ -13,7 +13,7 @@ use trellis_types::shell_word;
 use super::args::WebhooksCommand;
 use crate::{
     args::CommonArgs,
-    client::{invalid_response, queue_name},
+    client::{ClientError, invalid_response, queue_name},
     exit::{Exit, Failure},
     output::{
         check_secret_printed, consumer::delivery_problem, format_duration, one_line, print,
@@ -51,7 +51,8 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
             };
             let response = common
                 .connect()?
-                .call(&PutConsumer::request(queue_name(&queue)?, consumer))?;
+                .call(&PutConsumer::request(queue_name(&queue)?, consumer))
+                .map_err(with_header_flags)?;
             common.print(&response, |consumer| {
                 if !has_secret {
                     text += &format_secret(consumer.secret.as_deref(), &queue);
@@ -93,6 +94,14 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
             check_secret_printed()
         }
     }
+}
+
+/// Names the flags that allow a change of origin, if the cluster has refused one.
+fn with_header_flags(mut error: ClientError) -> ClientError {
+    if error.has_code(Code::Contradiction) && error.field() == Some("url") {
+        error.failure.message += "; add --header or --no-headers";
+    }
+    error
 }
 
 /// Parses `NAME:VALUE` arguments. Errors do not repeat a value, which may be a credential.

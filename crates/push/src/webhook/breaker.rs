@@ -31,7 +31,7 @@ const OPEN_AFTER_FAILURES: usize = 5;
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The longest pause, and the longest backoff of a message whose failure does not count.
 /// `Retry-After` can exceed it.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The minimum time between sweeps. A sweep is a round of trials with many untried messages.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
 /// The size of a sweep if the receiver reports itself unavailable or overloaded. If that many
@@ -48,6 +48,12 @@ const TRACKED_MESSAGES_MAX: usize = 1_000;
 /// period.
 const OUTAGE_GAP: Duration = Duration::from_secs(300);
 
+/// The delay after a message's latest failure, where the queue's backoff does not provide one: 1 s,
+/// doubling up to [`PAUSE_MAX`].
+pub(super) fn backoff(failures: u32) -> Duration {
+    Duration::from_secs(1 << failures.saturating_sub(1).min(5)).min(PAUSE_MAX)
+}
+
 /// What a failed delivery says about the receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailureKind {
@@ -55,7 +61,7 @@ pub(crate) enum FailureKind {
     Unreachable,
     /// The response was 429. The receiver is overloaded, so the message is not the cause.
     Throttled,
-    /// The response was 502, 503 or 504, or the connection broke.
+    /// The receiver or its proxy reported an outage, as with 503, or the connection broke.
     Unavailable,
     /// The response was another 5xx, or the request timed out.
     ServerError,
@@ -279,8 +285,7 @@ impl CircuitBreaker {
             active_until: now + retry_after,
             done,
         });
-        let backoff = Duration::from_secs(1 << failures.saturating_sub(1).min(5)).min(PAUSE_MAX);
-        (now < since + grace).then_some(backoff.max(retry_after))
+        (now < since + grace).then_some(backoff(failures).max(retry_after))
     }
 
     /// Opens the breaker if it is closed, and extends the pause to last `at_least` from `now`.

@@ -40,6 +40,8 @@ pub(crate) struct WebhookConfig {
     /// The request timeout.
     pub(crate) timeout: Seconds,
     pub(crate) ordered: bool,
+    /// Whether the queue delays a message after a failure.
+    pub(crate) has_backoff: bool,
     pub(crate) outage_grace: Duration,
 }
 
@@ -58,6 +60,7 @@ impl WebhookConfig {
             id_prefix: consumer.id_prefix,
             timeout: queue.policy.processing_timeout,
             ordered: queue.policy.per_key.ordered,
+            has_backoff: queue.policy.retry_delay.0 > 0 && queue.policy.retry_delay_max.0 > 0,
         })
     }
 }

@@ -3,8 +3,15 @@
 //! The HTTP client limits idle connections only per receiver. A limit that suits a busy receiver
 //! would be too high for thousands of receivers, so each has a small pool, and the requests that
 //! exceed it use a large pool that only a few receivers get at a time.
+//!
+//! The HTTP client cannot limit the age of a connection either, so a busy one would never follow a
+//! change of DNS. Each client is therefore replaced periodically, together with its pools.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,8 +28,13 @@ use super::{
 /// longest that is shorter than its own timeout, so that an unreachable receiver is not mistaken
 /// for a slow one.
 const CONNECT_TIMEOUTS_MS: [u64; 4] = [10_000, 4_500, 1_900, 900];
-/// How long an idle connection stays open.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an HTTP client gets new requests. The default retries of a message take at least 28 s,
+/// so its last attempt goes to the receiver's new address.
+const CLIENT_LIFETIME: Duration = Duration::from_secs(20);
+/// How long an idle connection stays open. After that, its client is due to be replaced.
+const IDLE_TIMEOUT: Duration = CLIENT_LIFETIME;
+/// The maximum number of headers in a response. The HTTP client allocates 64 bytes for each.
+const RESPONSE_HEADERS_MAX: usize = 1_000;
 /// The maximum number of idle connections in a receiver's small pool. It covers the default
 /// concurrency.
 const SMALL_POOL_SIZE: usize = 10;
@@ -36,62 +48,32 @@ const LARGE_POOL_EXPIRY: Duration = IDLE_TIMEOUT.saturating_mul(2);
 
 /// The HTTP clients of a node.
 pub(super) struct Connections {
-    secure: Vec<Clients>,
-    /// The clients for `http` URLs, which may only point to networks in `push_allow`.
-    plain: Vec<Clients>,
+    policy: UrlPolicy,
+    lookup: Lookup,
+    tls: ClientConfig,
+    /// The clients that have been needed so far, and when each was created.
+    clients: Mutex<BTreeMap<ClientKind, (Client, Instant)>>,
     usage: Mutex<PoolUsage>,
 }
 
-/// The two HTTP clients, with a small and a large pool, that have one connect timeout.
-struct Clients {
+/// The settings in which the HTTP clients differ.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ClientKind {
+    /// Whether the client is for `http` URLs, which may only point to networks in `push_allow`.
+    is_plain_http: bool,
     connect_timeout: Duration,
-    small: Client,
-    large: Client,
+    pool_size: usize,
 }
 
 impl Connections {
-    pub(super) fn new(
-        policy: &UrlPolicy,
-        lookup: &Lookup,
-        tls: &ClientConfig,
-    ) -> reqwest::Result<Self> {
-        let client = |is_plain_http: bool, connect_timeout: Duration, idle_max: usize| {
-            let resolver = PolicyResolver {
-                policy: policy.clone(),
-                is_plain_http,
-                lookup: Arc::clone(lookup),
-            };
-            Client::builder()
-                .tls_backend_preconfigured(tls.clone())
-                .dns_resolver(Arc::new(resolver))
-                .connector_layer(DescriptorLimit)
-                // A redirect or a proxy would bypass the URL policy.
-                .redirect(redirect::Policy::none())
-                .no_proxy()
-                .referer(false)
-                .user_agent(concat!("trellis/", env!("CARGO_PKG_VERSION")))
-                .connect_timeout(connect_timeout)
-                .pool_idle_timeout(IDLE_TIMEOUT)
-                .pool_max_idle_per_host(idle_max)
-                .build()
-        };
-        let clients = |is_plain_http| -> reqwest::Result<Vec<Clients>> {
-            let timeouts = CONNECT_TIMEOUTS_MS.into_iter().map(Duration::from_millis);
-            timeouts
-                .map(|connect_timeout| {
-                    Ok(Clients {
-                        connect_timeout,
-                        small: client(is_plain_http, connect_timeout, SMALL_POOL_SIZE)?,
-                        large: client(is_plain_http, connect_timeout, LARGE_POOL_SIZE)?,
-                    })
-                })
-                .collect()
-        };
-        Ok(Self {
-            secure: clients(false)?,
-            plain: clients(true)?,
+    pub(super) fn new(policy: UrlPolicy, lookup: Lookup, tls: ClientConfig) -> Self {
+        Self {
+            policy,
+            lookup,
+            tls,
+            clients: Mutex::default(),
             usage: Mutex::default(),
-        })
+        }
     }
 
     /// Sends a request. The caller enforces `timeout`.
@@ -101,49 +83,82 @@ impl Connections {
         timeout: Duration,
     ) -> reqwest::Result<Response> {
         let request = Request::try_from(request)?;
-        let (clients, receiver) = self.select(request.url(), timeout);
-        let uses_large_pool = self.usage.lock().start(&receiver, Instant::now());
+        let receiver = pool_key(request.url(), timeout);
+        let now = Instant::now();
+        let uses_large_pool = self.usage.lock().start(&receiver, now);
+        let kind = ClientKind {
+            is_plain_http: request.url().scheme() == "http",
+            connect_timeout: receiver.1,
+            pool_size: pool_size(uses_large_pool),
+        };
         let _in_flight = InFlight {
             usage: &self.usage,
             receiver,
             uses_large_pool,
         };
-        let client = if uses_large_pool {
-            &clients.large
-        } else {
-            &clients.small
-        };
-        client.execute(request).await
+        self.client(kind, now)?.execute(request).await
     }
 
     /// Returns how many idle connections can be kept for requests with this URL and timeout.
     pub(super) fn pool_size(&self, url: &Url, timeout: Duration) -> usize {
-        let (_, receiver) = self.select(url, timeout);
-        if self
-            .usage
-            .lock()
-            .may_use_large_pool(&receiver, Instant::now())
-        {
-            LARGE_POOL_SIZE
-        } else {
-            SMALL_POOL_SIZE
-        }
+        let receiver = pool_key(url, timeout);
+        let mut usage = self.usage.lock();
+        pool_size(usage.may_use_large_pool(&receiver, Instant::now()))
     }
 
-    fn select(&self, url: &Url, timeout: Duration) -> (&Clients, PoolKey) {
-        let all = match url.scheme() {
-            "http" => &self.plain,
-            _ => &self.secure,
-        };
-        let fitting = all
-            .iter()
-            .find(|candidate| candidate.connect_timeout < timeout);
-        let clients = fitting.unwrap_or(&all[0]);
-        (
-            clients,
-            (url.authority().to_owned(), clients.connect_timeout),
-        )
+    /// Returns the current client of this kind. One that it replaces finishes its requests, and
+    /// then closes its connections.
+    fn client(&self, kind: ClientKind, now: Instant) -> reqwest::Result<Client> {
+        let mut clients = self.clients.lock();
+        if let Some((client, created)) = clients.get(&kind)
+            && now < *created + CLIENT_LIFETIME
+        {
+            return Ok(client.clone());
+        }
+        let client = self.build_client(kind)?;
+        clients.insert(kind, (client.clone(), now));
+        Ok(client)
     }
+
+    fn build_client(&self, kind: ClientKind) -> reqwest::Result<Client> {
+        let resolver = PolicyResolver {
+            policy: self.policy.clone(),
+            is_plain_http: kind.is_plain_http,
+            lookup: Arc::clone(&self.lookup),
+        };
+        Client::builder()
+            .tls_backend_preconfigured(self.tls.clone())
+            .dns_resolver(Arc::new(resolver))
+            .connector_layer(DescriptorLimit)
+            // A redirect or a proxy would bypass the URL policy.
+            .redirect(redirect::Policy::none())
+            .no_proxy()
+            .referer(false)
+            .user_agent(concat!("trellis/", env!("CARGO_PKG_VERSION")))
+            // An unusual header must not hide the status, or a success would be repeated.
+            .http1_allow_obsolete_multiline_headers_in_responses(true)
+            .http1_allow_spaces_after_header_name_in_responses(true)
+            .http1_ignore_invalid_headers_in_responses(true)
+            .http1_max_headers(RESPONSE_HEADERS_MAX)
+            .connect_timeout(kind.connect_timeout)
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(kind.pool_size)
+            .build()
+    }
+}
+
+fn pool_size(is_large: bool) -> usize {
+    if is_large {
+        LARGE_POOL_SIZE
+    } else {
+        SMALL_POOL_SIZE
+    }
+}
+
+fn pool_key(url: &Url, timeout: Duration) -> PoolKey {
+    let all = CONNECT_TIMEOUTS_MS.map(Duration::from_millis);
+    let fitting = all.into_iter().find(|candidate| *candidate < timeout);
+    (url.authority().to_owned(), fitting.unwrap_or(all[0]))
 }
 
 /// Identifies a receiver's pools: the host and port of its URL, and the connect timeout, because

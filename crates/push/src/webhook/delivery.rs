@@ -102,8 +102,7 @@ impl WebhookClient {
             );
             trellis_tls::outgoing_without_roots()
         })?;
-        let connections =
-            Connections::new(&policy, lookup, &tls).map_err(|error| describe_error(&error))?;
+        let connections = Connections::new(policy.clone(), Arc::clone(lookup), tls);
         let route = Route::Network(Arc::new(connections));
         Ok(Self { policy, route })
     }
@@ -206,7 +205,7 @@ impl WebhookClient {
                 let text = match header("location").filter(|_| status.is_redirection()) {
                     Some(location) => format!(
                         "redirects are not followed; Location: {}",
-                        redact::location_text(location, url)
+                        redact::location_text(location, url, &config.headers)
                     ),
                     None => redact::response_text(&body, url, &config.headers),
                 };
@@ -249,6 +248,9 @@ fn classify_response(
         kind: match status.as_u16() {
             429 => FailureKind::Throttled,
             502..=504 => FailureKind::Unavailable,
+            // Cloudflare cannot reach the receiver. Its 524 is a timeout, which the message may
+            // have caused.
+            520..=523 | 525 | 526 | 530 => FailureKind::Unavailable,
             500..=599 => FailureKind::ServerError,
             _ => FailureKind::Declined,
         },

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use http::{HeaderMap, HeaderName};
+use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
 /// The header that identifies the message, as in the Standard Webhooks specification.
@@ -42,6 +43,13 @@ const RESERVED: [&str; 18] = [
 /// required here, because other webhook senders also use `webhook-id`.
 pub fn is_webhook_delivery(headers: &HeaderMap) -> bool {
     headers.contains_key(WEBHOOK_ID) && headers.contains_key(QUEUE_ATTEMPT)
+}
+
+/// The scheme, host and port of a URL, or nothing if it is invalid.
+pub fn url_origin(url: &str) -> String {
+    Url::parse(url)
+        .map(|url| url.origin().ascii_serialization())
+        .unwrap_or_default()
 }
 
 /// Custom header values by lowercase name. The values are secrets, so `Debug` omits them.
@@ -97,6 +105,12 @@ impl Headers {
         self.0.is_empty()
     }
 
+    /// Whether headers that were set for the URL `from` may be sent to the URL `to`. They are often
+    /// credentials, which belong to one scheme, host and port.
+    pub fn may_follow(&self, from: &str, to: &str) -> bool {
+        self.is_empty() || url_origin(from) == url_origin(to)
+    }
+
     /// The names, sorted.
     pub fn names(&self) -> Vec<String> {
         self.0.keys().cloned().collect()
@@ -134,6 +148,22 @@ mod tests {
         let headers = parse(&[("X-Key", " private ")]).expect("valid headers");
         assert_eq!(headers.iter().collect::<Vec<_>>(), [("x-key", "private")]);
         assert_eq!(format!("{headers:?}"), r#"{"x-key"}"#);
+    }
+
+    #[test]
+    fn headers_follow_a_url_only_within_its_origin() {
+        let headers = parse(&[("X-Key", "private")]).expect("valid headers");
+        let from = "https://a.example/in";
+        assert!(headers.may_follow(from, "https://A.example:443/other?b=1"));
+        for to in [
+            "https://b.example/in",
+            "https://b.a.example/in",
+            "https://a.example:8443/in",
+            "http://a.example:443/in",
+        ] {
+            assert!(!headers.may_follow(from, to), "{to}");
+            assert!(Headers::default().may_follow(from, to), "{to}");
+        }
     }
 
     #[test]

@@ -305,7 +305,13 @@ impl RestorePlan {
         let Some(saved) = QueueAnnotations::read(annotations).consumer else {
             return Ok(None);
         };
-        let result = saved_consumer(saved).and_then(|consumer| {
+        let has_custom_id_prefix = saved.has_custom_id_prefix();
+        let result = saved_consumer(saved).and_then(|mut consumer| {
+            if !has_custom_id_prefix {
+                // This cluster assigns IDs that the receiver may know from the backup's cluster,
+                // so the webhook needs a prefix of its own.
+                consumer.id_prefix = None;
+            }
             let change = ProposedChange {
                 consumer: Some(consumer),
                 ..ProposedChange::default()
@@ -392,7 +398,7 @@ pub(crate) fn saved_consumer(saved: Consumer) -> Result<NewConsumer, ClientError
         secret: saved.secrets.first().map(|secret| secret.text().to_owned()),
         outage_grace_s: saved.outage_grace_s,
         headers: (!saved.headers.is_empty()).then(|| headers.collect()),
-        id_prefix: Some(saved.id_prefix).filter(|prefix| !prefix.is_empty()),
+        id_prefix: Some(saved.id_prefix),
         // The concurrency limit is restored with the queue's settings.
         concurrency: None,
     })

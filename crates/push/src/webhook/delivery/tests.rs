@@ -1,11 +1,17 @@
 //! Tests of webhook requests and of the classification of their responses.
 
+use std::{
+    io::{Read as _, Write as _},
+    net::{IpAddr, SocketAddr, TcpListener},
+};
+
+use parking_lot::Mutex;
 use trellis_types::Seconds;
 
 use super::*;
 use crate::{
     annotations::{Consumer, DeliveryKind},
-    webhook::{Headers, config::Endpoint},
+    webhook::{Headers, config::Endpoint, system_lookup},
 };
 
 fn classify(status: u16, retry_after: Option<&str>, retry: Option<&str>) -> DeliveryOutcome {
@@ -28,6 +34,10 @@ fn the_response_determines_the_outcome() {
         (429, FailureKind::Throttled),
         (500, FailureKind::ServerError),
         (503, FailureKind::Unavailable),
+        (521, FailureKind::Unavailable),
+        (524, FailureKind::ServerError),
+        (525, FailureKind::Unavailable),
+        (530, FailureKind::Unavailable),
     ] {
         let DeliveryOutcome::Failed { kind: found, .. } = classify(status, None, None) else {
             panic!("{status} is a failure");
@@ -87,6 +97,7 @@ async fn send_to(sender: &WebhookClient, url: &str) -> DeliveryOutcome {
         id_prefix: String::new(),
         timeout: Seconds(10),
         ordered: false,
+        has_backoff: true,
         outage_grace: Duration::ZERO,
     };
     let webhook = WebhookRequest {
@@ -102,7 +113,7 @@ async fn send_to(sender: &WebhookClient, url: &str) -> DeliveryOutcome {
 }
 
 #[tokio::test]
-async fn a_redirect_names_its_location_without_the_query() {
+async fn a_redirect_names_its_location_without_the_path_and_query_of_the_request() {
     let transport: Transport = Arc::new(|_| {
         let response = http::Response::builder()
             .status(308)
@@ -113,16 +124,14 @@ async fn a_redirect_names_its_location_without_the_query() {
     let sender = WebhookClient::with_transport(UrlPolicy::default(), transport);
     let outcome = send_to(&sender, "https://hooks.example/in?key=1").await;
     assert!(
-        matches!(&outcome, DeliveryOutcome::Failed { error, .. } if error.ends_with("Location: /in/")),
+        matches!(&outcome, DeliveryOutcome::Failed { error, .. } if error.ends_with("Location: /[redacted]/")),
         "{outcome:?}"
     );
 }
 
 #[tokio::test]
 async fn the_body_of_a_success_is_read_so_that_the_connection_is_reused() {
-    use std::io::{Read as _, Write as _};
-
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}/", listener.local_addr().expect("an address"));
     // Serves only one connection. The response is too long to arrive with its head.
     let receiver = std::thread::spawn(move || -> std::io::Result<()> {
@@ -133,17 +142,12 @@ async fn the_body_of_a_success_is_read_so_that_the_connection_is_reused() {
             body.len()
         );
         for _ in 0..2 {
-            let (mut request, mut byte) = (Vec::new(), [0_u8]);
-            while !request.ends_with(b"\r\n\r\n1") {
-                stream.read_exact(&mut byte)?;
-                request.push(byte[0]);
-            }
+            skip_request(&mut stream)?;
             stream.write_all(response.as_bytes())?;
         }
         Ok(())
     });
-    let policy = UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect());
-    let sender = WebhookClient::new(policy, &crate::webhook::system_lookup()).expect("a client");
+    let sender = loopback_client(&system_lookup());
     for _ in 0..2 {
         assert_eq!(send_to(&sender, &url).await, DeliveryOutcome::Done);
         // The connection returns to the pool in a task of its own.
@@ -154,9 +158,7 @@ async fn the_body_of_a_success_is_read_so_that_the_connection_is_reused() {
 
 #[tokio::test]
 async fn a_status_counts_even_if_its_body_stalls() {
-    use std::io::{Read as _, Write as _};
-
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}/", listener.local_addr().expect("an address"));
     // The stream stays open until the thread is joined.
     let receiver = std::thread::spawn(move || {
@@ -165,8 +167,7 @@ async fn a_status_counts_even_if_its_body_stalls() {
         stream.write_all(b"HTTP/1.1 503 Unavailable\r\ncontent-length: 9\r\n\r\n")?;
         std::io::Result::Ok(stream)
     });
-    let policy = UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect());
-    let sender = WebhookClient::new(policy, &crate::webhook::system_lookup()).expect("a client");
+    let sender = loopback_client(&system_lookup());
     let outcome = send_to(&sender, &url).await;
     assert!(
         matches!(
@@ -181,11 +182,88 @@ async fn a_status_counts_even_if_its_body_stalls() {
     receiver.join().expect("no panic").expect("a request");
 }
 
+/// Answers every request to `address` with `response`, and keeps its connections open. Returns the
+/// bound address.
+fn serve(address: SocketAddr, response: String) -> SocketAddr {
+    let listener = TcpListener::bind(address).expect("a port");
+    let address = listener.local_addr().expect("an address");
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let response = response.clone();
+            std::thread::spawn(move || -> std::io::Result<()> {
+                loop {
+                    skip_request(&mut stream)?;
+                    stream.write_all(response.as_bytes())?;
+                }
+            });
+        }
+    });
+    address
+}
+
+/// Reads one request of [`send_to`].
+fn skip_request(stream: &mut std::net::TcpStream) -> std::io::Result<()> {
+    let mut request = Vec::new();
+    let mut byte = [0_u8];
+    while !request.ends_with(b"\r\n\r\n1") {
+        stream.read_exact(&mut byte)?;
+        request.push(byte[0]);
+    }
+    Ok(())
+}
+
+fn empty_response(status: u16, headers: &str) -> String {
+    format!("HTTP/1.1 {status} Status\r\n{headers}content-length: 0\r\n\r\n")
+}
+
+fn loopback_client(lookup: &Lookup) -> WebhookClient {
+    let policy = UrlPolicy::new("127.0.0.0/8".parse().into_iter().collect());
+    WebhookClient::new(policy, lookup).expect("a client")
+}
+
+#[tokio::test]
+async fn a_success_counts_despite_unusual_headers() {
+    let sender = loopback_client(&system_lookup());
+    for headers in [
+        "x-folded: a\r\n  b\r\n",
+        "x-space : a\r\n",
+        "x-control: a\x01b\r\n",
+        "no colon\r\n",
+        &"set-cookie: a=1\r\n".repeat(500),
+    ] {
+        let address = serve(([127, 0, 0, 1], 0).into(), empty_response(200, headers));
+        let outcome = send_to(&sender, &format!("http://{address}/")).await;
+        assert_eq!(outcome, DeliveryOutcome::Done, "{headers}");
+    }
+}
+
+#[tokio::test]
+async fn a_busy_webhook_follows_a_change_of_dns() {
+    let old = serve(([127, 0, 0, 1], 0).into(), empty_response(200, ""));
+    let new = serve(([127, 0, 0, 2], old.port()).into(), empty_response(410, ""));
+    let current: Arc<Mutex<IpAddr>> = Arc::new(Mutex::new(old.ip()));
+    let record = Arc::clone(&current);
+    let lookup: Lookup = Arc::new(move |_| Box::pin(std::future::ready(Ok(vec![*record.lock()]))));
+    let sender = loopback_client(&lookup);
+    let url = format!("http://hooks.example:{}/", old.port());
+    assert_eq!(send_to(&sender, &url).await, DeliveryOutcome::Done);
+
+    *current.lock() = new.ip();
+    let mut outcome = DeliveryOutcome::Done;
+    for _ in 0..5 {
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(5)).await;
+        tokio::time::resume();
+        outcome = send_to(&sender, &url).await;
+    }
+    assert_eq!(outcome, DeliveryOutcome::Gone);
+}
+
 /// The policy is checked when the connection resolves the name, so a forbidden host is never
 /// contacted.
 #[tokio::test]
 async fn a_name_that_resolves_to_loopback_is_never_contacted() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     listener.set_nonblocking(true).expect("a socket");
     let port = listener.local_addr().expect("an address").port();
     let loopback: Lookup = Arc::new(|_| Box::pin(async { Ok(vec![[127, 0, 0, 1].into()]) }));

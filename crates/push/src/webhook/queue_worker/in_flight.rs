@@ -148,7 +148,7 @@ impl QueueWorker {
                 release_after(Duration::ZERO, QueuePosition::Default)
             }
             outcome => {
-                self.disposition_for(job, started, message.failures > 0, outcome)
+                self.disposition_for(job, started, message.failures, outcome)
                     .await
             }
         };
@@ -184,12 +184,13 @@ impl QueueWorker {
         }
     }
 
-    /// Records the outcome of a delivery and decides how to settle the message.
+    /// Records the outcome of a delivery and decides how to settle the message, which has had
+    /// `failures` counted against it before.
     async fn disposition_for(
         &self,
         job: JobId,
         sent_at: Instant,
-        is_retry: bool,
+        failures: u32,
         outcome: DeliveryOutcome,
     ) -> Disposition {
         let (data_plane, queue) = (&self.shared.data_plane, &self.queue);
@@ -229,7 +230,7 @@ impl QueueWorker {
                 let failure = Failure {
                     job,
                     sent_at,
-                    is_retry,
+                    is_retry: failures > 0,
                     kind,
                     retry_after,
                     done,
@@ -253,10 +254,18 @@ impl QueueWorker {
                         release_after(delay, QueuePosition::Back)
                     }
                     Some(delay) => release_after(delay, QueuePosition::Default),
-                    None => Disposition::Fail {
-                        delay_ms: to_millis(retry_after.unwrap_or_default()),
-                        error,
-                    },
+                    None => {
+                        let delay = self.pacer.lock().delay(
+                            failures.saturating_add(1),
+                            config.has_backoff,
+                            done,
+                            Instant::now(),
+                        );
+                        Disposition::Fail {
+                            delay_ms: to_millis(delay.max(retry_after.unwrap_or_default())),
+                            error,
+                        }
+                    }
                 }
             }
             DeliveryOutcome::Refused(reason) => {

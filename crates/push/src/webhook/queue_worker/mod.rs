@@ -30,6 +30,7 @@ use super::{
     breaker::{CircuitBreaker, Permission},
     capacity::BatchReservation,
     config::{Endpoint, WebhookConfig},
+    pacer::RetryPacer,
     shared::Shared,
     throttle::Throttle,
 };
@@ -65,6 +66,7 @@ pub(crate) struct QueueWorker {
     /// The queue's count of finished messages at the latest failure.
     pub(crate) done_at_failure: Mutex<u64>,
     throttle: Mutex<Throttle>,
+    pacer: Mutex<RetryPacer>,
     /// Notified when a delivery ends, which may allow another.
     finished: Notify,
     /// Notified when the receiver recovers, which ends the worker's pause early.
@@ -122,6 +124,7 @@ impl QueueWorker {
             refusal_logged_at: Mutex::default(),
             done_at_failure: Mutex::default(),
             throttle: Mutex::default(),
+            pacer: Mutex::default(),
             finished: Notify::new(),
             recovered: Notify::new(),
             reserved_permit: Arc::new(Semaphore::new(1)),
