@@ -395,6 +395,22 @@ browserTest('webhooks are signed with a secret that is shown once', async () => 
   }
 });
 
+browserTest('a webhook moves to another origin only without its headers', async () => {
+  await callApi('PUT', '/queues/moving', {});
+  await callApi('PUT', '/queues/moving/consumer', { kind: 'url', url: 'http://127.0.0.1:1/', headers: { key: 'a' } });
+  await visit('queues/moving/settings');
+  await button('Edit webhook…').click();
+  await page.getByRole('textbox', { name: /^URL/ }).fill('http://127.0.0.1:2/');
+  await button('Save webhook').click();
+  await shows(/would be sent to/);
+  await page.getByLabel('Remove the custom headers (key)').check();
+  await button('Save webhook').click();
+  await page.getByRole('dialog').waitFor({ state: 'detached' });
+  const { consumer } = await callApi('GET', '/queues/moving');
+  assert.deepEqual([consumer.url, consumer.headers], ['http://127.0.0.1:2/', undefined]);
+  await callApi('DELETE', '/queues/moving');
+});
+
 browserTest('every page shows when webhooks and schedules are paused, and can resume them', async () => {
   await callApi('POST', '/outgoing/pause');
   await visit('queues');

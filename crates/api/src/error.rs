@@ -370,10 +370,15 @@ impl From<QueueError> for Problem {
                 "the queue is the dead-letter queue of another queue: change that setting first",
             ),
             QueueError::Deleting => (Code::QueueClosed, "the queue is being deleted"),
-            QueueError::TooMany => (
-                Code::MemoryFull,
-                "the cluster has reached its limit of queues, tubes or documents: delete some",
-            ),
+            // The state machine also refuses tubes and documents with this error. The code that
+            // submits those commands names their limits.
+            QueueError::TooMany => {
+                let detail = format!(
+                    "the limit of {} managed queues has been reached: delete some",
+                    trellis_types::limits::QUEUES_MAX
+                );
+                return Self::new(Code::MemoryFull, detail);
+            }
             QueueError::KeyWouldBeLost => (
                 Code::Contradiction,
                 "a plain tube cannot keep the messages' keys: first run `trellis tubes convert` for the target",

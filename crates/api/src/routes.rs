@@ -27,7 +27,9 @@ use crate::{
     operation::{Operation, Placement, QueryParams as _, Route, Scope, Workload},
     queues::{DeleteQuery, Pause, Preview, ProposedChange, Queue, QueueQuery, Queues},
     raw::{Params, RawRequest},
-    schedules::{DryRun, NewSchedule, Run, Schedule, ScheduleName, ScheduleQuery, Schedules},
+    schedules::{
+        DryRun, NewSchedule, QueueSchedules, Run, Schedule, ScheduleName, ScheduleQuery, Schedules,
+    },
     search::{DeadLetterQuery, MessageQuery},
     send::{NewMessages, SentMessages},
     settings::ChangedSettings,
@@ -474,6 +476,13 @@ routes! {
         200 (body = Schedules)
     }
 
+    /// Count the schedules that send to a queue
+    CountSchedules(TubeName, (), ()) -> QueueSchedules {
+        get "/v1/queues/{queue}/schedules", Read on Queue at QueueOwner as Scan;
+        count_schedules(tag = "schedules", params(QueuePath))
+        200 (body = QueueSchedules)
+    }
+
     /// Show a schedule
     ShowSchedule(ScheduleName, (), ()) -> Schedule {
         get "/v1/schedules/{schedule}", Read on AllQueues at ScheduleOwner as Scan;
@@ -482,6 +491,9 @@ routes! {
     }
 
     /// Create or replace a schedule
+    ///
+    /// A new schedule with a URL gets `not_empty` while the queue `schedule/NAME` has runs of an
+    /// earlier one.
     PutSchedule(ScheduleName, DryRun, NewSchedule) -> Schedule {
         put "/v1/schedules/{schedule}", Admin on AllQueues at ScheduleOwner as Command, is_conditional;
         put_schedule(tag = "schedules", params(SchedulePath, IdempotencyKey, DryRun), request_body = NewSchedule)
@@ -490,7 +502,8 @@ routes! {
 
     /// Delete a schedule
     ///
-    /// Messages that it has already sent are kept.
+    /// Messages that it has already sent are kept. If it has a URL, they are still delivered, unless
+    /// you also delete the queue `schedule/NAME`.
     DeleteSchedule(ScheduleName, (), ()) -> () {
         delete "/v1/schedules/{schedule}", Admin on AllQueues at ScheduleOwner as Command;
         delete_schedule(tag = "schedules", params(SchedulePath))

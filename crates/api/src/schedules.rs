@@ -117,9 +117,15 @@ pub struct NewSchedule {
     /// What happens to missed runs.
     #[serde(default)]
     pub missed: Missed,
-    /// Whether the schedule starts paused.
-    #[serde(default)]
-    pub paused: bool,
+    /// Whether the schedule is paused. If omitted, an existing schedule keeps its state, and a new
+    /// one is not paused.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = bool, required = false)]
+    pub paused: Option<bool>,
 }
 
 /// What happens to missed runs.
@@ -242,6 +248,15 @@ pub struct Schedules {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<u16>, required = false)]
     pub silent_groups: Vec<GroupId>,
+}
+
+/// The unfinished schedules that send to a queue.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct QueueSchedules {
+    /// Their number.
+    pub count: u64,
+    /// The names of the first ten. Empty unless the client may list all schedules.
+    pub names: Vec<String>,
 }
 
 /// The query of a request that saves a schedule.

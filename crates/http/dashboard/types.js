@@ -31,7 +31,7 @@
 
 /** @typedef {Summary & {version?: number, settings?: Settings, consumer?: Consumer, bytes: number}} Queue */
 
-/** @typedef {{kind: 'pull' | 'url' | 'function', url?: string, stopped?: string, rests_s?: number, outage_grace_s?: number, secret?: string}} Consumer */
+/** @typedef {{kind: 'pull' | 'url' | 'function', url?: string, stopped?: string, rests_s?: number, outage_grace_s?: number, headers?: string[], secret?: string}} Consumer */
 
 /**
  * @typedef {object} Settings

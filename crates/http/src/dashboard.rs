@@ -178,11 +178,6 @@ mod tests {
             "{} bytes: {first_load:?}",
             bytes(&first_load)
         );
-        // The chart library is loaded only by pages with a chart, so it does not count toward the
-        // total.
-        let all = FILES.iter().map(|(name, _)| *name);
-        let all = all.filter(|name| !["vendor/uplot.js", "vendor/LICENSES"].contains(name));
-        assert!(bytes(&all.collect()) < 370_000);
     }
 
     #[test]

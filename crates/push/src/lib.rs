@@ -16,7 +16,7 @@ mod webhook;
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio_util::task::TaskTracker;
 use trellis_node::{CommandError, Node};
 use trellis_queue::managed::{IdempotencyKey, SendOutcome};
@@ -30,8 +30,8 @@ pub use annotations::{Annotations, Consumer, DeliveryKind};
 pub use metrics::PushMetrics;
 pub use outgoing::OutgoingMode;
 pub use schedule::{
-    DeliveryTotals, LastRun, MessageTemplate, MissedRunPolicy, OWN_QUEUE_PREFIX, Schedule, Timing,
-    TimingError,
+    DeliveryTotals, LastRun, MessageTemplate, MissedRunPolicy, OWN_QUEUE_PREFIX, Room, Schedule,
+    Timing, TimingError, ZoneRules,
 };
 pub use sqs_annotations::{SqsAnnotations, SqsEncryption};
 pub use webhook::{
@@ -48,6 +48,8 @@ pub struct PushSettings {
     pub url_policy: UrlPolicy,
     /// The time zone for schedules that do not specify one.
     pub default_zone: String,
+    /// The rules of the time zones.
+    pub zone_rules: ZoneRules,
     /// The maximum number of concurrent webhooks, in addition to the one reserved for each queue.
     pub webhooks_max: usize,
     /// The memory for the bodies of the webhooks in flight.
@@ -66,6 +68,8 @@ struct Inner {
     lookup: Lookup,
     /// The webhook dispatcher, or `None` if the HTTP client could not be created.
     dispatcher: Option<Dispatcher>,
+    /// Held while finished schedules are deleted.
+    deleting_finished: Mutex<()>,
     stop: watch::Sender<bool>,
     tasks: TaskTracker,
 }
@@ -114,13 +118,19 @@ impl Push {
         if let Some(dispatcher) = &dispatcher {
             drop(tasks.spawn(dispatcher.clone().run(stopped.clone())));
         }
-        let scheduler = schedule::run(node.clone(), settings.schedule_updates_max, stopped);
+        let scheduler = schedule::run(
+            node.clone(),
+            settings.schedule_updates_max,
+            settings.zone_rules.clone(),
+            stopped,
+        );
         drop(tasks.spawn(scheduler));
         Self(Arc::new(Inner {
             node,
             settings,
             lookup,
             dispatcher,
+            deleting_finished: Mutex::default(),
             stop,
             tasks,
         }))
@@ -144,6 +154,11 @@ impl Push {
     /// The time zone for schedules that do not specify one.
     pub fn default_zone(&self) -> &str {
         &self.0.settings.default_zone
+    }
+
+    /// This node's time zone rules.
+    pub fn zone_rules(&self) -> &ZoneRules {
+        &self.0.settings.zone_rules
     }
 
     /// Checks that the URL policy allows `url` and the addresses that its host currently resolves
@@ -227,6 +242,27 @@ impl Push {
     /// Moves the [`Schedule::pending_url`] of a schedule, if it has one, to its queue.
     pub async fn finish_url_change(&self, name: &str) -> Result<(), CommandError> {
         schedule::finish_url_change(self.0.node.data_plane(), name).await
+    }
+
+    /// Returns the sorted names of the unfinished schedules that send to `queue`, as this node has
+    /// applied them.
+    pub async fn schedules_sending_to(&self, queue: &TubeName) -> Vec<String> {
+        schedule::sending_to(self.0.node.data_plane(), queue).await
+    }
+
+    /// Whether [`Self::delete_finished_schedules`] could make room for a document.
+    pub async fn has_finished_schedules(&self) -> bool {
+        schedule::has_finished(self.0.node.data_plane()).await
+    }
+
+    /// Deletes the oldest finished schedules that occupy `room`. Returns false if there is none.
+    pub async fn delete_finished_schedules(&self, room: Room) -> Result<bool, CommandError> {
+        let Ok(_deleting) = self.0.deleting_finished.try_lock() else {
+            // Another request is making room, and a second search would find the same schedules.
+            drop(self.0.deleting_finished.lock().await);
+            return Ok(true);
+        };
+        schedule::delete_finished(self.0.node.data_plane(), room).await
     }
 
     /// Returns the seconds since 1970, by the median of the nodes' wall clocks.

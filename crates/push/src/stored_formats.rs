@@ -9,7 +9,7 @@ use trellis_types::TubeName;
 
 use crate::{
     Annotations, Consumer, DeliveryKind, Headers, LastRun, MessageTemplate, MissedRunPolicy,
-    Schedule, Secret, Timing,
+    Schedule, Secret, Timing, ZoneRules,
 };
 
 fn secret() -> Secret {
@@ -24,7 +24,8 @@ fn annotations_with(consumer: Consumer) -> Annotations {
 
 fn schedule_with(timing: Timing, missed: MissedRunPolicy) -> Schedule {
     let (queue, message) = (TubeName::default_tube(), MessageTemplate::new(b"hi???", 7));
-    Schedule::new(timing, &queue, message, missed, 1).expect("a valid timing")
+    Schedule::new(timing, &queue, message, missed, 1, &ZoneRules::default())
+        .expect("a valid timing")
 }
 
 #[track_caller]
@@ -85,7 +86,8 @@ fn annotations_of_a_stopped_webhook() {
 
 #[test]
 fn a_paused_cron_schedule_with_missed_runs() {
-    let timing = Timing::cron("0 * * * *", "UTC").expect("a valid expression");
+    let timing =
+        Timing::cron("0 * * * *", "UTC", &ZoneRules::default()).expect("a valid expression");
     let mut schedule = schedule_with(timing, MissedRunPolicy::Skip);
     schedule.paused = true;
     schedule.last = Some(LastRun {
@@ -161,6 +163,18 @@ fn a_pending_url_added_after_release_1f0abf3() {
     let json = concat!(
         r#"{"timing":{"at":60},"queue":"default","message":{"body":"aGk/Pz8=","priority":7},"#,
         r#""missed":"once","next":60,"pending_url":"https://hooks.example/in"}"#,
+    );
+    assert_schedule(&schedule, json);
+}
+
+#[test]
+fn a_position_added_after_release_01071ffd() {
+    let timing = Timing::cron("0 10 * * *", "Asia/Tokyo", &ZoneRules::default());
+    let schedule = schedule_with(timing.expect("a valid expression"), MissedRunPolicy::Once);
+    let json = concat!(
+        r#"{"timing":{"cron":"0 10 * * *","zone":"Asia/Tokyo"},"queue":"default","#,
+        r#""message":{"body":"aGk/Pz8=","priority":7},"missed":"once","next":3600,"#,
+        r#""position":{"at":1,"offset":32400,"next":3600}}"#,
     );
     assert_schedule(&schedule, json);
 }

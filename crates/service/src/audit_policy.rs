@@ -116,6 +116,7 @@ impl AuditPolicy {
             | Id::ListInFlight
             | Id::ListWorkers
             | Id::ListSchedules
+            | Id::CountSchedules
             | Id::ShowSchedule
             | Id::ShowOutgoing
             | Id::ListTokens

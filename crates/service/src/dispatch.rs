@@ -71,6 +71,7 @@ pub(crate) fn execute<'a>(
         ShowUsage => stats::usage::show,
         ShowCluster => stats::cluster::show,
         ListSchedules => schedules::read::list,
+        CountSchedules => schedules::read::count,
         ShowSchedule => schedules::read::show,
         PutSchedule => schedules::change::put,
         DeleteSchedule => schedules::change::delete,

@@ -2,7 +2,8 @@
 
 use trellis_api::{Code, Problem};
 use trellis_node::{CommandError, ForwardError, SubmitError};
-use trellis_types::GroupId;
+use trellis_queue::managed::QueueError;
+use trellis_types::{GroupId, limits};
 
 /// The API error for a failed command.
 pub fn command_problem(error: impl Into<CommandError>) -> Problem {
@@ -29,6 +30,28 @@ pub fn command_problem(error: impl Into<CommandError>) -> Problem {
         ),
         CommandError::UnexpectedReply => Problem::unexpected(),
     }
+}
+
+/// As [`command_problem`], for a command that writes a document.
+pub(crate) fn document_problem(error: impl Into<CommandError>) -> Problem {
+    match error.into() {
+        CommandError::Refused(QueueError::TooMany) => {
+            let detail = format!(
+                "the limit of {} schedules, tokens, redrive tasks and Adf pulls has been reached: delete some schedules or tokens",
+                limits::DOCUMENTS_MAX
+            );
+            Problem::new(Code::MemoryFull, detail)
+        }
+        error => command_problem(error),
+    }
+}
+
+/// The API error for a queue that cannot be created, because there are `max` tubes.
+pub(crate) fn tube_limit_problem(max: u64) -> Problem {
+    let detail = format!(
+        "the limit of {max} tubes, including queues, has been reached: empty or delete some"
+    );
+    Problem::new(Code::MemoryFull, detail)
 }
 
 /// The API error for a request that another group did not answer.

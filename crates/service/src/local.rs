@@ -13,13 +13,13 @@ use tokio::{
 };
 use trellis_api::{Code, Problem, RawRequest, Route, Workload, routes::ReadKind};
 use trellis_node::{
-    DataPlane, ManagedCommand, MessageHistory, Node, PauseTube, PinnedBody, ServingState,
-    SubmitError, Worker,
+    CommandError, DataPlane, ManagedCommand, MessageHistory, Node, PauseTube, PinnedBody,
+    ServingState, SubmitError, Worker,
 };
-use trellis_push::Push;
+use trellis_push::{Push, Room};
 use trellis_queue::{
-    Machine, RoutingTable,
-    managed::{DocumentKind, MessageView, QueueView, ReplaceDocument},
+    Command, Machine, RoutingTable,
+    managed::{DocumentKind, MessageView, QueueError, QueueView, ReplaceDocument},
 };
 use trellis_types::{GroupId, JobId, Seconds, Timestamp, TubeName, limits};
 
@@ -27,7 +27,7 @@ use crate::{
     auth::{access::Caller, token_file::TokenRecord},
     budget::{Budget, Capacity, PAGE_BYTES, Permit, UNBUDGETED_BYTES},
     calendar::Calendar,
-    error::command_problem,
+    error::{command_problem, document_problem, tube_limit_problem},
     history::cache::ScanCache,
     overload::Overload,
     pool::{Pool, Slot, Work},
@@ -41,6 +41,9 @@ pub(crate) const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 /// because ordinary traffic may keep storage behind indefinitely.
 const STORAGE_WAIT_MAX: Duration = Duration::from_secs(5);
 const STORAGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How often a request deletes finished schedules. Concurrent requests may take the room.
+const ROOM_ATTEMPTS_MAX: usize = 5;
 
 /// The queues of this group, without authorization or routing. Clones share one response budget.
 #[derive(Clone)]
@@ -230,7 +233,48 @@ impl LocalQueues {
                 .map_err(|error| Problem::new(Code::QueueFull, error.to_string()))?,
             None => None,
         };
-        C::result(node.data_plane().submit(command).await).map_err(command_problem)
+        let is_document = matches!(command, Command::ReplaceDocument(_));
+        C::result(node.data_plane().submit(command).await).map_err(|error| match error {
+            error if is_document => document_problem(error),
+            CommandError::Refused(QueueError::TooMany) => self.queue_limit_problem(),
+            error => command_problem(error),
+        })
+    }
+
+    /// Names the limit at which the state machine has refused a new queue.
+    fn queue_limit_problem(&self) -> Problem {
+        let problem = self.read_local(|replica| {
+            let tubes_max = replica.machine.tubes_max();
+            if replica.machine.server().tubes >= tubes_max {
+                tube_limit_problem(tubes_max)
+            } else {
+                QueueError::TooMany.into()
+            }
+        });
+        problem.unwrap_or_else(|problem| problem)
+    }
+
+    /// Runs `create`. If it lacks memory or reaches a limit, deletes the oldest finished schedules
+    /// that occupy `room` and runs it again.
+    pub(crate) async fn with_room<T, F: Future<Output = Result<T, Problem>>>(
+        &self,
+        room: Room,
+        create: impl Fn() -> F,
+    ) -> Result<T, Problem> {
+        for _ in 0..ROOM_ATTEMPTS_MAX {
+            let refusal = match create().await {
+                Err(problem) if problem.code() == Code::MemoryFull => problem,
+                result => return result,
+            };
+            let Ok(push) = self.push() else {
+                return Err(refusal);
+            };
+            let deleted = push.delete_finished_schedules(room).await;
+            if !deleted.map_err(command_problem)? {
+                return Err(refusal);
+            }
+        }
+        create().await
     }
 
     /// Opens a session on which pulls can run. Dropping the session returns its reserved messages
@@ -335,7 +379,8 @@ impl LocalQueues {
             value,
             send: None,
         };
-        self.execute(replace).await.map(drop)
+        let replace = || self.execute(replace.clone());
+        self.with_room(Room::Document, replace).await.map(drop)
     }
 
     /// Reads a state that includes every write acknowledged so far.

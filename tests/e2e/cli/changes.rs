@@ -197,8 +197,41 @@ fn a_webhook_keeps_its_grace_period_and_concurrency_and_a_schedule_shows_its_err
     assert_eq!(queue["consumer"]["outage_grace_s"], 0);
 
     shell.ok("schedules create s --cron @yearly --queue q");
-    shell.ok("queues delete q");
+    shell
+        .run("queues delete q", "")
+        .expect_exit(1, "1 schedule sends to q, and will fail without it: s");
+    shell.ok("queues delete q --yes");
     shell.ok("schedules list").expect_exit(0, "error: ");
+}
+
+#[test]
+fn a_schedule_keeps_its_pause_and_its_headers_and_its_removal_offers_to_delete_its_runs() {
+    let shell = Shell::new();
+    let create = "schedules create s --cron @yearly --url http://127.0.0.1:1/";
+    shell.ok("outgoing pause");
+    shell.ok(create);
+    shell.ok("schedules pause s");
+    shell
+        .ok(&format!("{create} --replace"))
+        .expect_exit(0, "is paused");
+    shell.ok("webhooks set schedule/s --url http://127.0.0.1:1/ -H Authorization:private");
+    let moved = "[[schedules]]\nname = 's'\ncron = '@yearly'\nurl = 'http://127.0.0.1:2/'";
+    let refused = shell.run("apply -f -", moved);
+    assert!(refused.err.contains("--no-headers"), "{}", refused.err);
+
+    shell.ok("schedules run s");
+    shell
+        .ok("schedules remove s")
+        .expect_exit(0, "1 still being tried, 0 buried");
+    shell.run(create, "").expect_exit(1, "an earlier schedule");
+    shell.ok("queues delete schedule/s --yes");
+    shell.ok(create);
+    shell.ok("schedules run s");
+    assert_eq!(
+        shell.ok("schedules remove s --yes --json").json(),
+        json!({"pending_runs": 1, "buried_runs": 0, "runs_deleted": true})
+    );
+    shell.ok(create);
 }
 
 #[test]

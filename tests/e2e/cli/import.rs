@@ -211,6 +211,19 @@ fn an_imported_webhook_keeps_its_headers_and_id_prefix() {
 }
 
 #[test]
+fn an_imported_webhook_does_not_repeat_the_ids_of_its_source() {
+    let source = Shell::new();
+    let target = Shell::new();
+    let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
+    source.ok("queues create hook");
+    source.ok(&format!("webhooks set hook --url {}", receiver.url()));
+    target.ok(&import_line(&source, &target));
+    let [old, new] =
+        [source, target].map(|shell| shell.get("hook")["consumer"]["id_prefix"].take());
+    assert!(new.is_string() && new != old, "{old} became {new}");
+}
+
+#[test]
 fn an_interrupted_import_says_what_it_did_and_continues_without_duplicates() {
     let (source, target) = (Shell::new(), Shell::new());
     source.ok("queues create q --max-messages 9000");

@@ -46,6 +46,25 @@ fn each_difference_is_applied_exactly_once() {
 }
 
 #[test]
+fn omitted_webhook_headers_stay_with_their_origin() {
+    let shell = Shell::new();
+    let old = format!("http://{}", shell.cluster.admin_address(0));
+    let new = format!("http://{}", shell.cluster.api_address(0));
+    let apply = |rest: String| shell.run("apply -f -", format!("{QUEUE}{rest}"));
+    apply(format!("url = '{old}/1'\nheaders = {{ X-Key = 'a' }}")).expect_exit(0, "\n1 changed");
+    let prefix = shell.get("q")["consumer"]["id_prefix"].take();
+    let moved = apply(format!("url = '{old}/2'")).expect_exit(0, "\n1 changed");
+    assert!(!moved.out.contains("x-key"), "{moved:?}");
+
+    apply(format!("url = '{new}'")).expect_exit(1, "custom headers (x-key)");
+    shell
+        .run(&format!("webhooks set q --url {new}"), "")
+        .expect_exit(1, "--no-headers");
+    apply(format!("url = '{new}'\nheaders = {{}}")).expect_exit(0, "\n1 changed");
+    assert_eq!(shell.get("q")["consumer"]["id_prefix"], prefix);
+}
+
+#[test]
 fn a_refusal_by_the_cluster_names_the_line_even_in_a_dry_run() {
     let shell = Shell::new();
     for (rest, location) in [

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::{args::CommonArgs, units::seconds};
+use crate::{args::CommonArgs, confirm::ConfirmArgs, units::seconds};
 
 /// Subcommands of `trellis webhooks`.
 #[derive(Debug, Subcommand)]
@@ -23,7 +23,7 @@ pub enum WebhooksCommand {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         concurrency: Option<u32>,
         /// How long an outage of the receiver costs no retries: seconds, or 5m, 2h, 7d; 0 counts
-        /// every failure. A timeout, or a 5xx status other than 502, 503 or 504, costs a retry
+        /// every failure. A timeout, or a status such as 500 that reports no outage, costs a retry
         /// until the circuit breaker opens. If omitted, the current value stays; the default is 1d.
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         outage_grace: Option<u32>,
@@ -31,14 +31,14 @@ pub enum WebhooksCommand {
         #[arg(long, env = "TRELLIS_WEBHOOK_SECRET", hide_env_values = true)]
         secret: Option<String>,
         /// Header to add to each request. Can be repeated, and replaces all custom headers. If
-        /// omitted, they stay.
+        /// omitted, they stay, and a URL with another scheme, host or port is refused.
         #[arg(long = "header", short = 'H', value_name = "NAME:VALUE")]
         headers: Vec<String>,
         /// Remove all custom headers.
         #[arg(long, conflicts_with = "headers")]
         no_headers: bool,
-        /// Prefix of the webhook-id header, for a receiver that deduplicates the webhooks of
-        /// several clusters. If omitted, the current prefix stays; '' removes it.
+        /// Prefix of the webhook-id header; '' for none. If omitted, a new webhook gets a random
+        /// prefix, and an existing one keeps its own.
         #[arg(long, value_name = "TEXT")]
         id_prefix: Option<String>,
         #[command(flatten)]
@@ -112,11 +112,15 @@ pub enum SchedulesCommand {
     },
     /// Delete a schedule.
     ///
-    /// Messages that it has already sent are kept.
+    /// Messages that it has already sent are kept. If it has a URL, the command offers to delete
+    /// the runs that are still being tried or are buried. --yes deletes them. Without --yes or a
+    /// terminal, they are kept.
     #[command(aliases = ["rm", "delete"])]
     Remove {
         /// Schedule name.
         name: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -154,7 +158,7 @@ pub struct CreateArgs {
     /// What to do about missed runs.
     #[arg(long, value_enum, default_value = "once")]
     pub missed: Missed,
-    /// Replace an existing schedule with this name.
+    /// Replace an existing schedule with this name. If it is paused, it stays paused.
     #[arg(long)]
     pub replace: bool,
     /// Show the next run times without saving the schedule.

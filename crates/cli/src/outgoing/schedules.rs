@@ -6,10 +6,11 @@ use trellis_api::{
     Code, Operation, Precondition, Problem,
     routes::{
         DeleteSchedule, ListSchedules, PauseSchedule, PutSchedule, ResumeSchedule, RunSchedule,
+        ShowSchedule,
     },
     schedules::{self, NewSchedule, Schedule, ScheduleName, schedule_queue_name},
 };
-use trellis_types::GroupId;
+use trellis_types::{GroupId, TubeName, shell_word};
 
 use super::{
     args::{CreateArgs, Missed, SchedulesCommand},
@@ -17,9 +18,11 @@ use super::{
 };
 use crate::{
     args::CommonArgs,
-    client::{ClientError, Response, invalid_response},
+    client::{Client, ClientError, Response, invalid_response},
+    confirm::{ConfirmArgs, accepts_risk, warn},
     exit::{Exit, Failure},
     output::{check_secret_printed, notice, print, table::align_columns, value_text},
+    queues::{Deletion, schedules_of},
 };
 
 /// Runs a subcommand of `trellis schedules`.
@@ -40,11 +43,11 @@ pub fn schedules(command: SchedulesCommand) -> Result<(), Failure> {
                 format!("{name} sent {id}\n")
             })
         }
-        SchedulesCommand::Remove { name, common } => {
-            call::<DeleteSchedule>(&name, &common)?;
-            common.print_done(&format!("deleted schedule {name}"));
-            Ok(())
-        }
+        SchedulesCommand::Remove {
+            name,
+            confirm,
+            common,
+        } => remove(&name, &confirm, &common),
     }
 }
 
@@ -54,6 +57,78 @@ fn call<O: Operation<Path = ScheduleName, Body = ()>>(
 ) -> Result<Response<O::Response>, Failure> {
     let request = O::request(ScheduleName(name.to_owned()), ());
     Ok(common.connect()?.call(&request)?)
+}
+
+/// The runs that a removed schedule leaves in its own queue.
+#[derive(Default, Serialize)]
+struct LeftRuns {
+    pending_runs: u64,
+    buried_runs: u64,
+    runs_deleted: bool,
+}
+
+fn remove(name: &str, confirm: &ConfirmArgs, common: &CommonArgs) -> Result<(), Failure> {
+    let queue = schedule_queue_name(name).map_err(ClientError::from)?;
+    let verb = if confirm.dry_run {
+        call::<ShowSchedule>(name, common)?;
+        "would delete"
+    } else {
+        call::<DeleteSchedule>(name, common)?;
+        "deleted"
+    };
+    if !common.json {
+        print(&format!("{verb} schedule {name}\n"));
+    }
+    let runs = offer_to_delete_runs(&common.connect()?, &queue, confirm)
+        .map_err(|failure| failure.context(format!("{verb} the schedule, but not its runs")))?;
+    if common.json {
+        print(&format!("{}\n", json!(runs)));
+    } else if runs.runs_deleted {
+        print(&format!("{verb} its runs\n"));
+    } else if runs.pending_runs + runs.buried_runs > 0 {
+        let queue = shell_word(&queue);
+        print(&format!(
+            "its runs remain: to delete them, run `trellis queues delete {queue}`\n"
+        ));
+    }
+    Ok(())
+}
+
+fn offer_to_delete_runs(
+    client: &Client,
+    name: &TubeName,
+    confirm: &ConfirmArgs,
+) -> Result<LeftRuns, Failure> {
+    let queue = client.queue(name.as_str())?;
+    let Some(queue) = queue.filter(|queue| queue.consumer.is_some()) else {
+        return Ok(LeftRuns::default());
+    };
+    let mut runs = LeftRuns {
+        pending_runs: queue.ready + queue.delayed + queue.in_flight,
+        buried_runs: queue.buried,
+        runs_deleted: false,
+    };
+    if runs.pending_runs + runs.buried_runs == 0 {
+        return Ok(runs);
+    }
+    let summary = format!(
+        "{name} has runs that were not delivered: {} still being tried, {} buried",
+        runs.pending_runs, runs.buried_runs
+    );
+    if confirm.dry_run {
+        warn(&summary);
+        runs.runs_deleted = confirm.yes;
+    } else if schedules_of(client, name)?.count > 0 {
+        warn(&format!("{summary}; another schedule sends to that queue"));
+    } else {
+        let deletion = Deletion::prepare(client, name.clone(), confirm)?;
+        // The schedule is deleted either way, so a missing terminal only declines the offer.
+        runs.runs_deleted = accepts_risk(&summary, "delete these runs", confirm).unwrap_or(false);
+        if runs.runs_deleted {
+            deletion.execute(client, confirm)?;
+        }
+    }
+    Ok(runs)
 }
 
 /// Moves the positional argument to `name` or `cron`, depending on the other flags.
@@ -100,7 +175,7 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
             Missed::Once => schedules::Missed::Once,
             Missed::Skip => schedules::Missed::Skip,
         },
-        paused: false,
+        paused: None,
     };
     let mut request = PutSchedule::request(ScheduleName(name.clone()), schedule);
     request.query.dry_run = args.dry_run;
@@ -163,7 +238,10 @@ fn next_times(schedule: &Schedule) -> &[String] {
 
 fn format_next_runs(schedule: Schedule) -> String {
     let (queue, next) = (&schedule.queue, next_times(&schedule));
-    if next.is_empty() {
+    if schedule.paused {
+        let name = shell_word(&schedule.name);
+        format!("the schedule is paused: to resume it, run `trellis schedules resume {name}`\n")
+    } else if next.is_empty() {
         format!("no further messages will be sent to {queue}\n")
     } else {
         format!("next messages to {queue}:\n  {}\n", next.join("\n  "))

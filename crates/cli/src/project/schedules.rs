@@ -58,8 +58,11 @@ fn merge(fields: &Map<String, Value>, current: Option<&Schedule>) -> serde_json:
             ("body", exact_body(current)?),
             ("priority", to_raw_value(&current.priority)?),
             ("missed", to_raw_value(&current.missed)?),
-            ("paused", to_raw_value(&current.paused)?),
         ]);
+        // Sending `false` would undo a pause that began after this read. Release 0.8.0 needs `true`.
+        if current.paused {
+            merged.insert("paused", to_raw_value(&true)?);
+        }
         // Only cron schedules have a time zone, which the expression may specify itself.
         if let Some(zone) = &current.zone
             && fields
@@ -170,11 +173,17 @@ fn check_target(
             consumer: Some(NewConsumer {
                 kind: ConsumerKind::Url,
                 url: schedule.url.clone(),
+                // The schedule's dry run has checked the headers, and knows if they are discarded.
+                headers: Some(BTreeMap::new()),
                 ..NewConsumer::default()
             }),
             ..ProposedChange::default()
         };
-        preview(client, webhook_queue, &change, dry_run)?;
+        match preview(client, webhook_queue, &change, dry_run) {
+            // Saving the schedule deletes finished ones if it needs their room.
+            Err(error) if error.has_code(Code::MemoryFull) => {}
+            result => drop(result?),
+        }
     }
     if let Some(queue) = &schedule.queue
         && queues.iter().all(|step| step.name != *queue)

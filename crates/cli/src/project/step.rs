@@ -81,8 +81,17 @@ impl Step {
             .into_iter()
             .filter(|(name, value)| current.is_null() || differs(name, value, &current[name]))
             .map(|(name, value)| {
+                let mut before = current[&name].clone();
+                // A consumer of the same kind keeps the parts that the file omits, such as its
+                // headers, so they must not look removed.
+                if name == CONSUMER
+                    && before["kind"] == value["kind"]
+                    && let Value::Object(parts) = &mut before
+                {
+                    parts.retain(|part, _| value.get(part).is_some());
+                }
                 let change = Difference {
-                    before: current[&name].clone(),
+                    before,
                     after: value,
                 };
                 (name, change)

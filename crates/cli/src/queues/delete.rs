@@ -3,7 +3,8 @@
 use trellis_api::{
     Code, Operation as _,
     queues::Queue,
-    routes::{DeleteQueue, SelectMessages, ShowQueue},
+    routes::{CountSchedules, DeleteQueue, SelectMessages, ShowQueue},
+    schedules::QueueSchedules,
 };
 use trellis_types::TubeName;
 
@@ -11,7 +12,7 @@ use super::{bulk::select_all, overview::backlog, patterns::all_queues};
 use crate::{
     args::ApiArgs,
     client::{Client, ClientError, queue_name},
-    confirm::{ConfirmArgs, confirmed},
+    confirm::{ConfirmArgs, confirmed, warn},
     exit::{Exit, Failure},
     output::{failed_job_count, message_count, print},
 };
@@ -19,25 +20,67 @@ use crate::{
 /// How many times a deletion with `--yes` restarts because new messages have arrived.
 const RETRIES_MAX: u64 = 5;
 
+/// A queue that is about to be deleted.
+pub(crate) struct Deletion {
+    name: TubeName,
+    queue: Queue,
+    /// Its messages, if it has any.
+    selection: Option<String>,
+}
+
+impl Deletion {
+    /// Selects the messages. This comes before the prompt, so that only those that the operator
+    /// confirms are deleted.
+    pub(crate) fn prepare(
+        client: &Client,
+        name: TubeName,
+        confirm: &ConfirmArgs,
+    ) -> Result<Self, Failure> {
+        let show = ShowQueue::request(name.clone(), ());
+        let mut queue = client.call(&show)?.parse()?;
+        let mut selection = None;
+        if backlog(&queue) > 0 && queue.managed && !confirm.dry_run {
+            selection = Some(select(client, &name)?);
+            queue = client.call(&show)?.parse()?;
+        }
+        Ok(Self {
+            name,
+            queue,
+            selection,
+        })
+    }
+
+    /// Deletes the queue, and returns the number of its messages.
+    pub(crate) fn execute(self, client: &Client, confirm: &ConfirmArgs) -> Result<u64, Failure> {
+        match self.selection {
+            None => client
+                .call(&DeleteQueue::request(self.name, ()))
+                .map(|_| 0)
+                .map_err(ClientError::into_write_failure),
+            Some(selection) => {
+                let retries = if confirm.yes { RETRIES_MAX } else { 0 };
+                delete_with_messages(client, &self.name, selection, backlog(&self.queue), retries)
+            }
+        }
+    }
+}
+
 pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Result<(), Failure> {
     let (client, name) = (args.connect()?, queue_name(name)?);
-    let show = ShowQueue::request(name.clone(), ());
-    let mut queue = client.call(&show)?.parse()?;
-    let mut selection = None;
-    // The messages are selected before the prompt, so that only those that the operator confirms
-    // are deleted.
-    if backlog(&queue) > 0 && queue.managed && !confirm.dry_run {
-        selection = Some(select(&client, &name)?);
-        queue = client.call(&show)?.parse()?;
-    }
-    let messages = backlog(&queue);
+    let deletion = Deletion::prepare(&client, name.clone(), confirm)?;
+    let queue = &deletion.queue;
+    let messages = backlog(queue);
     // Failed jobs exist only in the queue's history, which is deleted with it.
     let failed_jobs = match queue.failed_jobs {
         0 => String::new(),
         count => format!(", and {} in its history", failed_job_count(count)),
     };
-    if messages > 0 || queue.failed_jobs > 0 || confirm.dry_run {
-        check_deletable(&client, &queue)?;
+    let schedules = schedules_of(&client, &name)?;
+    if messages > 0 || queue.failed_jobs > 0 || schedules.count > 0 || confirm.dry_run {
+        check_deletable(&client, queue)?;
+        if schedules.count > 0 {
+            warn(&describe_schedules(&schedules, &name));
+        }
         let action = format!(
             "delete the queue {name} and its {} ({} in flight){failed_jobs}",
             message_count(messages),
@@ -47,21 +90,39 @@ pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Resul
             return Ok(());
         }
     }
-    let deleted = match selection {
-        None => client
-            .call(&DeleteQueue::request(name.clone(), ()))
-            .map(|_| 0)
-            .map_err(ClientError::into_write_failure)?,
-        Some(selection) => {
-            let retries = if confirm.yes { RETRIES_MAX } else { 0 };
-            delete_with_messages(&client, &name, selection, messages, retries)?
-        }
-    };
+    let deleted = deletion.execute(&client, confirm)?;
     print(&format!(
         "deleted queue {name} and {}{failed_jobs}\n",
         message_count(deleted)
     ));
     Ok(())
+}
+
+/// Finds the schedules that send to a queue.
+pub(crate) fn schedules_of(client: &Client, name: &TubeName) -> Result<QueueSchedules, Failure> {
+    match client.call(&CountSchedules::request(name.clone(), ())) {
+        // Release 0.8.0 cannot tell.
+        Err(error) if error.has_code(Code::RouteNotFound) => Ok(QueueSchedules::default()),
+        result => Ok(result?.parse()?),
+    }
+}
+
+fn describe_schedules(
+    QueueSchedules { count, names }: &QueueSchedules,
+    queue: &TubeName,
+) -> String {
+    let subject = match count {
+        1 => "1 schedule sends".to_owned(),
+        _ => format!("{count} schedules send"),
+    };
+    let mut text = format!("{subject} to {queue}, and will fail without it");
+    if !names.is_empty() {
+        text += &format!(": {}", names.join(", "));
+        if *count > names.len() as u64 {
+            text += " and others";
+        }
+    }
+    text
 }
 
 /// Refuses what the cluster would refuse, before a dry run or a prompt.

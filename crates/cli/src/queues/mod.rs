@@ -36,6 +36,7 @@ use trellis_api::delivery::Pull;
 
 pub use args::{FilterArgs, PageArgs, QueuesCommand};
 pub use bulk::purge;
+pub(crate) use delete::{Deletion, schedules_of};
 pub use messages::list as messages;
 pub use overview::backlog;
 pub(crate) use patterns::all_queues;

@@ -100,6 +100,7 @@ function WebhookForm({ name, consumer, close }) {
   const currentGrace = formatDuration(consumer?.outage_grace_s ?? DAY_S);
   const [grace, setGrace] = useState(currentGrace);
   const [own, setOwn] = useState('');
+  const [removesHeaders, setRemovesHeaders] = useState(false);
   const [secret, setSecret] = useState('');
   const [problem, setProblem] = useState(/** @type {Problem | undefined} */ (undefined));
   const save = async (/** @type {Event} */ event) => {
@@ -109,6 +110,7 @@ function WebhookForm({ name, consumer, close }) {
         kind: 'url',
         url,
         ...(own && { secret: own }),
+        ...(removesHeaders && { headers: {} }),
         ...(grace !== currentGrace && { outage_grace_s: parseDuration(grace) }),
       };
       const response = await request('PUT', at`/queues/${name}/consumer`, { json });
@@ -131,6 +133,10 @@ function WebhookForm({ name, consumer, close }) {
       <${Field} label="URL" hint="Must be public and use https, unless the push_allow setting includes its network.">
         <input type="url" required autofocus maxlength="2048" placeholder="https://" value=${url} onInput=${input(setUrl)} />
       <//>
+      ${
+        consumer?.headers &&
+        html`<label class="tick"><input type="checkbox" checked=${removesHeaders} onChange=${() => setRemovesHeaders(!removesHeaders)} /> Remove the custom headers (${consumer.headers.join(', ')})</label>`
+      }
       <${Field} label="Secret" hint=${consumer?.url ? 'Leave empty to keep the current secret.' : 'Leave empty to generate a secret, which is shown once.'}>
         <input autocomplete="off" spellcheck="false" placeholder="whsec_…" value=${own} onInput=${input(setOwn)} />
       <//>

@@ -4,7 +4,7 @@ import { request, at, problemOf } from '../api.js';
 import { Act, Dialog, Fault, Field, notify } from '../parts.js';
 import { go, to } from '../route.js';
 import { plural } from '../text.js';
-import { html, useState } from '../ui.js';
+import { html, useEffect, useState } from '../ui.js';
 
 /** @typedef {import('../types.js').Queue} Queue */
 
@@ -27,6 +27,10 @@ function DeleteQueue({ queue, close }) {
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
   // The message count when the dialog opened. Later refreshes do not change what the user confirms.
   const [total] = useState(queue.ready + queue.delayed + queue.in_flight + queue.buried);
+  const [schedules, setSchedules] = useState({ count: 0, names: [] });
+  useEffect(() => {
+    request('GET', at`/queues/${name}/schedules`).then(setSchedules, (error) => setProblem(problemOf(error)));
+  }, []);
   const drop = async (/** @type {Event} */ event) => {
     event.preventDefault();
     setBusy(true);
@@ -50,6 +54,10 @@ function DeleteQueue({ queue, close }) {
         html`, and <strong>${plural(total, 'job')}</strong>, including
         any that are running`
       }. <strong>This cannot be undone.</strong> It remains a plain tube while beanstalkd clients use or watch it.</p>
+      ${
+        schedules.count > 0 &&
+        html`<p class="health warn"><strong>${plural(schedules.count, 'schedule')} will fail without this queue.</strong> ${schedules.names.join(', ')}</p>`
+      }
       <${Field} label=${`Type ${name} to confirm`}>
         <input required autofocus autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} />
       <//>
@@ -69,7 +77,7 @@ const TRIES = 5;
  * Deletes a queue and its messages. Each request deletes a limited number and returns a selection of the rest.
  * @param {string} path
  */
-async function dropAll(path) {
+export async function dropAll(path) {
   for (let rest = '', tries = TRIES; ; ) {
     const { selection } = rest
       ? { selection: rest }

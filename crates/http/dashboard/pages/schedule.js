@@ -89,7 +89,7 @@ function serialize(form, old) {
       ? { at: old?.at && form.at === initial.at ? old.at : once }
       : { cron: form.cron, zone: form.zone }),
     ...(form.to === 'url' ? { url: form.url } : { queue: form.queue }),
-    ...(old && { priority: old.priority, paused: old.paused }),
+    ...(old && { priority: old.priority }),
     missed: form.missed,
   };
   const typed = form.body.trim() === '' ? 'null' : isJson(form.body) ? form.body : JSON.stringify(form.body);
@@ -119,8 +119,8 @@ export function ScheduleForm({ schedule, close }) {
   const save = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
-      // Creating a schedule must not overwrite an existing one.
-      const headers = /** @type {Record<string, string>} */ (schedule ? {} : { 'if-none-match': '*' });
+      // Creating a schedule must not overwrite an existing one, and editing must not recreate a removed one.
+      const headers = { [schedule ? 'if-match' : 'if-none-match']: '*' };
       const response = await request('PUT', at`/schedules/${form.name}`, { text: serialize(form, schedule), headers });
       // No secret means that the schedule's queue already existed, perhaps from a request whose response was lost.
       const isKept = !schedule && form.to === 'url' && !response.secret;

@@ -8,6 +8,7 @@ import { Act, Command, Dialog, Fault, Missing, Moment, notify } from '../parts.j
 import { route, to } from '../route.js';
 import { plural } from '../text.js';
 import { html, useState } from '../ui.js';
+import { dropAll } from './delete_queue.js';
 import { Next, ScheduleForm, clock } from './schedule.js';
 
 /** @typedef {import('../types.js').Schedule} Schedule */
@@ -146,10 +147,22 @@ function First() {
 /** @param {{schedule: Schedule, close: () => void}} props */
 function Remove({ schedule: { name, queue }, close }) {
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
+  const [deletesRuns, setDeletesRuns] = useState(false);
+  const path = at`/queues/${queue}`;
+  const { data: own } = useLive(
+    async (stop) =>
+      /** @type {import('../types.js').Queue | null} */ (
+        queue === WEBHOOK_QUEUE_PREFIX + name ? await request('GET', path, { signal: stop }) : null
+      ),
+    name,
+  );
+  const pending = own ? own.ready + own.delayed + own.in_flight : 0;
+  const hasRuns = own && pending + own.buried > 0;
   const remove = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
       await request('DELETE', at`/schedules/${name}`);
+      if (hasRuns && deletesRuns) await dropAll(path);
       notify(`Removed ${name}`);
       close();
     } catch (error) {
@@ -159,6 +172,11 @@ function Remove({ schedule: { name, queue }, close }) {
   return html`<${Dialog} title=${`Remove ${name}`} close=${close}>
     <form onSubmit=${remove}>
       <p>Jobs already sent stay in ${queue}. <strong>This cannot be undone.</strong> To stop the schedule temporarily, pause it.</p>
+      ${
+        hasRuns &&
+        html`<p class="health warn"><strong>Undelivered runs: ${pending} still being tried, ${own.buried} buried.</strong></p>
+          <label class="tick"><input type="checkbox" checked=${deletesRuns} onChange=${() => setDeletesRuns(!deletesRuns)} /> Also delete these runs</label>`
+      }
       <${Fault} problem=${problem} />
       <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="danger" autofocus>Remove</button></div>
     </form>

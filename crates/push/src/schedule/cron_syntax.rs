@@ -176,7 +176,7 @@ fn split(cron: &str) -> Option<[&str; 5]> {
 
 #[cfg(test)]
 mod tests {
-    use crate::Timing;
+    use crate::{Timing, ZoneRules};
 
     #[test]
     fn other_dialects_are_stored_in_the_released_syntax() {
@@ -192,11 +192,14 @@ mod tests {
                 cron: stored.to_owned(),
                 zone: "UTC".to_owned(),
             };
-            assert_eq!(Timing::cron(typed, "UTC"), Ok(expected));
+            assert_eq!(
+                Timing::cron(typed, "UTC", &ZoneRules::default()),
+                Ok(expected)
+            );
         }
         assert_eq!(
-            Timing::cron("CRON_TZ=Asia/Tokyo @daily", "UTC"),
-            Timing::cron("@daily", "Asia/Tokyo")
+            Timing::cron("CRON_TZ=Asia/Tokyo @daily", "UTC", &ZoneRules::default()),
+            Timing::cron("@daily", "Asia/Tokyo", &ZoneRules::default())
         );
         for invalid in [
             "0 24/2 * * *",
@@ -205,14 +208,21 @@ mod tests {
             "0 0 * * Mö",
             "@every 5m",
         ] {
-            let error = Timing::cron(invalid, "UTC").expect_err(invalid).to_string();
+            let error = Timing::cron(invalid, "UTC", &ZoneRules::default())
+                .expect_err(invalid)
+                .to_string();
             assert!(error.contains(invalid), "{error}");
         }
     }
 
     #[test]
     fn probable_mistakes_get_a_warning() {
-        let warnings = |cron: &str| Timing::cron(cron, "UTC").expect(cron).warnings().join("\n");
+        let warnings = |cron: &str| {
+            Timing::cron(cron, "UTC", &ZoneRules::default())
+                .expect(cron)
+                .warnings()
+                .join("\n")
+        };
         assert!(warnings("*/90 * * * *").contains("matches only 0,"));
         assert!(warnings("*/45 * * * *").contains("matches only 0 and 45,"));
         assert!(warnings("0 0 */2 * MON").contains("+MON"));

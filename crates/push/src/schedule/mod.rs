@@ -9,9 +9,12 @@
 
 mod cron_syntax;
 mod own_queues;
+mod position;
+mod scan;
 mod scheduler;
 mod timing;
 mod url_change;
+mod zone_rules;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -23,10 +26,15 @@ use trellis_queue::{
 };
 use trellis_types::{Priority, TubeName};
 
+use position::Position;
+
 pub use own_queues::OWN_QUEUE_PREFIX;
+pub use scan::Room;
+pub(crate) use scan::{delete_finished, has_finished, sending_to};
 pub(crate) use scheduler::{run, send_now};
 pub use timing::{Timing, TimingError};
 pub(crate) use url_change::finish_url_change;
+pub use zone_rules::ZoneRules;
 
 /// A run that is later than this counts as missed.
 const LATE_MAX_S: i64 = 60;
@@ -50,6 +58,9 @@ pub struct Schedule {
     pub paused: bool,
     /// The time of the next run in seconds since 1970, or `None` if there is no further run.
     pub next: Option<i64>,
+    /// Where the search for `next` began, if the schedule runs at certain local times.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    position: Option<Position>,
     /// The latest run, if there has been one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<LastRun>,
@@ -144,21 +155,24 @@ impl Schedule {
         message: MessageTemplate,
         missed: MissedRunPolicy,
         now: i64,
+        rules: &ZoneRules,
     ) -> Result<Self, TimingError> {
-        let next = timing.next_after(now)?;
-        Ok(Self {
+        let mut schedule = Self {
             timing,
             queue: queue.to_string(),
             message,
             missed,
             paused: false,
-            next,
+            next: None,
+            position: None,
             last: None,
             missed_at: None,
             due_before_step: None,
             pending_url: None,
             others: Map::new(),
-        })
+        };
+        schedule.continue_after(now, rules)?;
+        Ok(schedule)
     }
 
     /// Parses a stored schedule. Returns `None` if it is invalid.
@@ -172,11 +186,11 @@ impl Schedule {
     }
 
     /// Returns up to `count` run times after `now`.
-    pub fn next_times(&self, now: i64, count: usize) -> Vec<i64> {
+    pub fn next_times(&self, now: i64, count: usize, rules: &ZoneRules) -> Vec<i64> {
         let mut times = Vec::new();
-        let mut from = now;
+        let mut from = now.max(self.handled_until(rules).unwrap_or(now));
         while times.len() < count
-            && let Ok(Some(next)) = self.timing.next_after(from)
+            && let Ok(Some(next)) = self.timing.next_after(from, rules)
         {
             times.push(next);
             from = next;
@@ -184,16 +198,85 @@ impl Schedule {
         times
     }
 
+    /// Makes the first run after `time` the next one.
+    fn continue_after(&mut self, time: i64, rules: &ZoneRules) -> Result<(), TimingError> {
+        self.next = self.timing.next_after(time, rules)?;
+        let local = self.next.zip(self.timing.local_zone(rules));
+        self.position = local.and_then(|(next, zone)| Position::new(time, &zone, next));
+        Ok(())
+    }
+
+    /// Changes the time of the next run, which remains the same run.
+    fn move_next(&mut self, next: i64) {
+        self.position = self.position().map(|position| position.with_next(next));
+        self.next = Some(next);
+    }
+
+    fn position(&self) -> Option<Position> {
+        self.position
+            .filter(|position| Some(position.next) == self.next)
+    }
+
+    /// For a schedule that runs at certain local times, returns the time up to which its runs have
+    /// been handled. `rules` may differ from those that computed `next`.
+    fn handled_until(&self, rules: &ZoneRules) -> Option<i64> {
+        let zone = self.timing.local_zone(rules)?;
+        match self.position() {
+            Some(position) => position.time_in(&zone),
+            // Release 0.8.0 does not record which local time it meant.
+            None => Some(self.timing.nearest(self.next?, rules)? - 1),
+        }
+    }
+
+    /// For a schedule that runs at certain local times, returns the time of its next run by
+    /// `rules`.
+    fn next_by(&self, rules: &ZoneRules) -> Option<i64> {
+        let from = self.handled_until(rules)?;
+        self.timing.next_after(from, rules).ok()?
+    }
+
+    /// Skips the runs up to `now`, as at the end of a pause.
+    pub fn skip_until(&mut self, now: i64, rules: &ZoneRules) -> Result<(), TimingError> {
+        match self.handled_until(rules) {
+            Some(time) if time > now => Ok(()),
+            _ => self.continue_after(now, rules),
+        }
+    }
+
+    /// Takes over the next run of another version of this schedule, which has the same timing.
+    pub fn copy_next(&mut self, other: &Self) {
+        self.next = other.next;
+        self.position = other.position;
+    }
+
     /// Takes over the record of past runs from the schedule that this one replaces.
     ///
     /// If the timing is unchanged, the next run time is also kept, so a run that is already due
-    /// still takes place. This does not apply if the previous schedule was paused.
-    pub fn inherit_from(&mut self, previous: Self) {
-        if self.timing == previous.timing && !previous.paused && previous.next.is_some() {
-            self.next = previous.next;
+    /// still takes place, unless the previous schedule was paused.
+    pub fn inherit_from(
+        &mut self,
+        previous: Self,
+        now: i64,
+        rules: &ZoneRules,
+    ) -> Result<(), TimingError> {
+        if self.timing == previous.timing && previous.next.is_some() {
+            self.copy_next(&previous);
+            if previous.paused {
+                self.skip_until(now, rules)?;
+            }
         }
         (self.last, self.missed_at) = (previous.last, previous.missed_at);
         self.due_before_step = previous.due_before_step;
+        Ok(())
+    }
+
+    /// Returns when a schedule without further runs last ran, or was due if it never did.
+    fn finished_at(&self) -> Option<i64> {
+        match (self.next, &self.last, &self.timing) {
+            (None, Some(last), _) => Some(last.at),
+            (None, None, Timing::At { at }) => Some(*at),
+            _ => None,
+        }
     }
 
     /// Whether a run is more than a minute overdue, or a missed run was detected within the last

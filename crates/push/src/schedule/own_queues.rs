@@ -7,13 +7,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_node::{CommandError, DataPlane};
-use trellis_queue::managed::DropQueue;
+use trellis_queue::{
+    Machine,
+    managed::{DropQueue, QueueConfig},
+};
 use trellis_types::TubeName;
 
 use crate::Annotations;
 
 /// The queue of a URL schedule has the schedule's name after this prefix.
 pub const OWN_QUEUE_PREFIX: &str = trellis_types::SCHEDULE_QUEUE_PREFIX;
+
+/// Whether a queue was created for a schedule and has no messages.
+pub(super) fn is_disposable(machine: &Machine, name: &TubeName, queue: &QueueConfig) -> bool {
+    Annotations::read(&queue.annotations).of_schedule
+        && machine
+            .tube(name, machine.now())
+            .is_some_and(|stats| stats.ready + stats.delayed + stats.reserved + stats.buried == 0)
+}
 
 /// The queues that were unused at the last check, with their versions.
 #[derive(Default)]
@@ -28,10 +39,7 @@ impl UnusedQueues {
             let unused = machine.queues_with_consumers().filter(|(name, queue)| {
                 name.as_str().starts_with(OWN_QUEUE_PREFIX)
                     && !used.contains(name.as_str())
-                    && Annotations::read(&queue.annotations).of_schedule
-                    && machine.tube(name, machine.now()).is_some_and(|stats| {
-                        stats.ready + stats.delayed + stats.reserved + stats.buried == 0
-                    })
+                    && is_disposable(machine, name, queue)
             });
             unused
                 .map(|(name, queue)| (name.clone(), queue.version))

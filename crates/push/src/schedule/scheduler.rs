@@ -15,8 +15,8 @@ use trellis_queue::managed::{
 };
 
 use super::{
-    LATE_MAX_S, LastRun, MessageTemplate, MissedRunPolicy, Schedule, Timing, finish_url_change,
-    own_queues::UnusedQueues, timing::CRON_BYTES_MAX,
+    LATE_MAX_S, LastRun, MessageTemplate, MissedRunPolicy, Schedule, Timing, ZoneRules,
+    finish_url_change, own_queues::UnusedQueues, timing::CRON_BYTES_MAX,
 };
 use crate::outgoing::{self, OutgoingMode};
 
@@ -44,6 +44,9 @@ struct CachedSchedule {
     schedule: Schedule,
     /// After a failed update, the time before which it is not retried.
     retry_at: Option<Instant>,
+    /// Whether this node has checked the next run time, which another node may have computed with
+    /// other zone rules.
+    is_checked: bool,
 }
 
 /// The new state of a schedule, and whether the command that stores it also sends the message.
@@ -55,14 +58,25 @@ struct ScheduleUpdate {
 
 /// Runs due schedules whenever this node is the leader and outgoing messages are enabled. Returns
 /// when `stop` is set.
-pub(crate) async fn run(node: Node, concurrency: usize, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn run(
+    node: Node,
+    concurrency: usize,
+    rules: ZoneRules,
+    mut stop: watch::Receiver<bool>,
+) {
     let data_plane = node.data_plane().clone();
     let mut cached: BTreeMap<String, CachedSchedule> = BTreeMap::new();
     let mut last_maintenance = Instant::now();
+    let mut last_refresh = Instant::now();
     let mut previous_now = 0;
     let mut unused = UnusedQueues::default();
     while !*stop.borrow_and_update() {
         let mut next_check = time::next_tick(POLL_INTERVAL);
+        // Followers need the rules too, because they save and show schedules.
+        if last_refresh.elapsed() >= MAINTENANCE_INTERVAL {
+            last_refresh = Instant::now();
+            rules.refresh();
+        }
         if data_plane.is_leader() && is_outgoing_on(&node) {
             refresh_cache(&data_plane, &mut cached);
             let now_ms = i64::try_from(data_plane.wall_ms()).unwrap_or(i64::MAX);
@@ -78,7 +92,8 @@ pub(crate) async fn run(node: Node, concurrency: usize, mut stop: watch::Receive
             }
             let was_set_back = now < previous_now;
             previous_now = now;
-            let updates = pending_updates(&cached, now, is_maintenance_due || was_set_back);
+            let updates =
+                pending_updates(&mut cached, now, is_maintenance_due || was_set_back, &rules);
             if updates.is_empty() {
                 let next = cached
                     .values()
@@ -131,6 +146,7 @@ fn refresh_cache(data_plane: &DataPlane, cached: &mut BTreeMap<String, CachedSch
                     ..schedule
                 },
                 retry_at: None,
+                is_checked: false,
             }),
         };
         if let Some(entry) = entry {
@@ -139,12 +155,13 @@ fn refresh_cache(data_plane: &DataPlane, cached: &mut BTreeMap<String, CachedSch
     }
 }
 
-/// Returns the updates that are needed now, by schedule name. `None` deletes the schedule. With
-/// `check_next_times`, wrong next run times are also corrected.
+/// Returns the updates that are needed now, by schedule name. `None` deletes the schedule. Wrong
+/// next run times are corrected in changed schedules, and with `check_all` in every schedule.
 fn pending_updates(
-    cached: &BTreeMap<String, CachedSchedule>,
+    cached: &mut BTreeMap<String, CachedSchedule>,
     now: i64,
-    check_next_times: bool,
+    check_all: bool,
+    rules: &ZoneRules,
 ) -> Vec<(String, Option<ScheduleUpdate>)> {
     let mut updates = Vec::new();
     for (name, cached) in cached {
@@ -155,6 +172,8 @@ fn pending_updates(
         {
             continue;
         }
+        let needs_check = check_all || !cached.is_checked;
+        cached.is_checked = true;
         if schedule.pending_url.is_some() {
             let update = ScheduleUpdate {
                 schedule: schedule.clone(),
@@ -163,9 +182,9 @@ fn pending_updates(
             updates.push((name.clone(), Some(update)));
         } else if is_expired(schedule, now) {
             updates.push((name.clone(), None));
-        } else if let Some(update) = due_update(schedule, now) {
+        } else if let Some(update) = due_update(schedule, now, rules) {
             updates.push((name.clone(), Some(update)));
-        } else if check_next_times && let Some(schedule) = with_corrected_next(schedule, now) {
+        } else if needs_check && let Some(schedule) = with_corrected_next(schedule, now, rules) {
             let update = ScheduleUpdate {
                 schedule,
                 sends_message: false,
@@ -178,19 +197,30 @@ fn pending_updates(
 
 /// Whether a schedule has no further runs and its retention has passed, so that it can be deleted.
 fn is_expired(schedule: &Schedule, now: i64) -> bool {
-    let last = schedule.last.as_ref();
-    schedule.next.is_none() && last.is_some_and(|last| last.at < now - FINISHED_RETENTION_S)
+    schedule
+        .finished_at()
+        .is_some_and(|at| at < now - FINISHED_RETENTION_S)
 }
 
 /// Returns the update for a schedule whose run is due at `now`, or `None` if none is.
-fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
+fn due_update(schedule: &Schedule, now: i64, rules: &ZoneRules) -> Option<ScheduleUpdate> {
     let due = schedule
         .next
         .filter(|due| *due <= now && !schedule.paused)?;
+    let mut updated = schedule.clone();
+    // By this node's zone rules, the run may belong to another time.
+    let mut handled = schedule.next_by(rules).unwrap_or(due);
+    if handled > due {
+        updated.move_next(handled);
+        return Some(ScheduleUpdate {
+            schedule: updated,
+            sends_message: false,
+        });
+    }
     // If the next time cannot be computed, for example because the time zone is unknown here,
     // return no update. Storing no next time would end the schedule.
-    let after = |time| schedule.timing.next_after(time).ok();
-    let mut next = after(due)?;
+    let after = |time| schedule.timing.next_after(time, rules).ok();
+    let mut next = after(handled)?;
     let (mut last_due, mut missed) = (due, 0_u32);
     let is_missed = due < now - LATE_MAX_S;
     // The clocks were set back by days, and have been corrected. The runs up to the last one were
@@ -201,12 +231,10 @@ fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
             .due_before_step
             .filter(|last_due| (due..=now).contains(last_due))
     {
+        updated.continue_after(last_due, rules).ok()?;
+        updated.due_before_step = None;
         return Some(ScheduleUpdate {
-            schedule: Schedule {
-                next: after(last_due)?,
-                due_before_step: None,
-                ..schedule.clone()
-            },
+            schedule: updated,
             sends_message: false,
         });
     }
@@ -228,10 +256,16 @@ fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
     {
         missed += 1;
         last_due = time;
+        handled = time;
         next = after(time)?;
     }
     if missed == missed_max {
-        next = after(until)?;
+        handled = until;
+    }
+    updated.continue_after(handled, rules).ok()?;
+    // A change of the rules may have moved further runs into the past. They are not late.
+    if updated.next.is_some_and(|next| next < due) {
+        updated.move_next(due);
     }
     let sends_message = !is_missed || schedule.missed == MissedRunPolicy::Once;
     let last = LastRun {
@@ -243,10 +277,9 @@ fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
     };
     Some(ScheduleUpdate {
         schedule: Schedule {
-            next,
             last: Some(last),
             missed_at: is_missed.then_some(now).or(schedule.missed_at),
-            ..schedule.clone()
+            ..updated
         },
         sends_message,
     })
@@ -254,7 +287,7 @@ fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
 
 /// Recomputes the next run time of a cron schedule, and returns the changed schedule if it differs.
 /// The time normally stays after the last run, so a clock that was set back does not repeat runs.
-fn with_corrected_next(schedule: &Schedule, now: i64) -> Option<Schedule> {
+fn with_corrected_next(schedule: &Schedule, now: i64, rules: &ZoneRules) -> Option<Schedule> {
     let next = schedule.next?;
     if schedule.paused || matches!(schedule.timing, Timing::At { .. }) {
         return None;
@@ -262,12 +295,16 @@ fn with_corrected_next(schedule: &Schedule, now: i64) -> Option<Schedule> {
     let last = schedule.last.as_ref().map_or(now, |last| last.due);
     let is_far_back = last > now + CLOCK_AHEAD_MAX_S;
     let from = if is_far_back { now } else { now.max(last) };
-    let correct_next = schedule.timing.next_after(from).ok()?;
-    (correct_next != Some(next)).then(|| Schedule {
-        next: correct_next,
-        due_before_step: is_far_back.then_some(last).or(schedule.due_before_step),
-        ..schedule.clone()
-    })
+    let was_set_back = is_far_back || schedule.position().is_some_and(|known| known.at > from);
+    let mut corrected = schedule.clone();
+    if !was_set_back && let Some(time) = schedule.next_by(rules) {
+        // If other zone rules have moved the run into the past, it is due now, and is not late.
+        corrected.move_next(time.max(now.min(next)));
+    } else {
+        corrected.continue_after(from, rules).ok()?;
+        corrected.due_before_step = is_far_back.then_some(last).or(schedule.due_before_step);
+    }
+    (corrected.next != Some(next)).then_some(corrected)
 }
 
 /// Writes the updates concurrently, and sets a retry time for those that fail.

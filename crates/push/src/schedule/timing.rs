@@ -7,14 +7,10 @@ use croner::{
     errors::CronError,
     parser::{CronParser, FixedTimeRule, Seconds, Year},
 };
-use jiff::{
-    Timestamp,
-    civil::DateTime,
-    tz::{TimeZone, TimeZoneDatabase},
-};
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use serde::{Deserialize, Serialize};
 
-use super::cron_syntax;
+use super::{cron_syntax, zone_rules::ZoneRules};
 
 /// When a schedule runs. The field names are a stored format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,13 +54,16 @@ pub enum TimingError {
 
 /// The longest cron expression that is accepted. Stored ones may be longer.
 pub(super) const CRON_BYTES_MAX: usize = 200;
+/// The most by which two sets of rules can be assumed to disagree about the time in a zone.
+const OFFSET_CHANGE_MAX_S: i64 = 24 * 3_600;
 
 impl Timing {
     /// Parses a cron expression. It is evaluated in `zone`, unless it starts with `CRON_TZ=` or
     /// `TZ=`.
-    pub fn cron(cron: &str, zone: &str) -> Result<Self, TimingError> {
+    pub fn cron(cron: &str, zone: &str, rules: &ZoneRules) -> Result<Self, TimingError> {
         let (explicit_zone, cron) = cron_syntax::split_zone(cron);
-        let zone = find_zone(explicit_zone.unwrap_or(zone))?;
+        let zone_name = explicit_zone.unwrap_or(zone);
+        let zone = find_zone(zone_name, rules)?;
         let fields: Vec<&str> = cron.split_whitespace().collect();
         let cron = fields.join(" ");
         if cron.len() > CRON_BYTES_MAX {
@@ -78,9 +77,9 @@ impl Timing {
         };
         let timing = Self::Cron {
             cron,
-            zone: zone.iana_name().unwrap_or("UTC").to_owned(),
+            zone: zone.iana_name().unwrap_or(zone_name.trim()).to_owned(),
         };
-        timing.next_after(0)?;
+        timing.next_after(0, rules)?;
         Ok(timing)
     }
 
@@ -93,8 +92,8 @@ impl Timing {
     /// Parses a date and time without an offset, in `zone`. A time that occurs twice means the
     /// first occurrence, and one that a clock change skips is moved forward by the length of the
     /// gap.
-    pub fn at_local(text: &str, zone: &str) -> Result<Self, TimingError> {
-        let zone = find_zone(zone)?;
+    pub fn at_local(text: &str, zone: &str, rules: &ZoneRules) -> Result<Self, TimingError> {
+        let zone = find_zone(zone, rules)?;
         // Reject a zone in brackets, which the parser would silently ignore.
         let local = DateTime::from_str(text.trim())
             .ok()
@@ -114,9 +113,9 @@ impl Timing {
 
     /// Formats a Unix time with the offset of the schedule's zone. Returns `None` for UTC and
     /// one-time schedules.
-    pub fn local_time(&self, second: i64) -> Option<String> {
+    pub fn local_time(&self, second: i64, rules: &ZoneRules) -> Option<String> {
         let zone = match self {
-            Self::Cron { zone, .. } if zone != "UTC" => find_zone(zone).ok()?,
+            Self::Cron { zone, .. } if zone != "UTC" => find_zone(zone, rules).ok()?,
             _ => return None,
         };
         let time = Timestamp::from_second(second).ok()?;
@@ -128,7 +127,7 @@ impl Timing {
     /// A fixed time that a clock change skips runs right after the gap, and one that occurs twice
     /// runs at its first occurrence. Expressions with `*` or `/` in the minute or hour field follow
     /// elapsed time instead.
-    pub fn next_after(&self, now: i64) -> Result<Option<i64>, TimingError> {
+    pub fn next_after(&self, now: i64, rules: &ZoneRules) -> Result<Option<i64>, TimingError> {
         let (cron, zone) = match self {
             Self::At { at } => return Ok(Some(*at).filter(|at| *at > now)),
             Self::Cron { cron, zone } => (cron, zone),
@@ -136,12 +135,43 @@ impl Timing {
         let parsed = parse(cron)?;
         let never = || TimingError::NeverMatches(cron.clone());
         let now = Timestamp::from_second(now).map_err(|_| never())?;
-        let now = now.to_zoned_datetime(find_zone(zone)?);
+        let now = now.to_zoned_datetime(find_zone(zone, rules)?);
         match parsed.find_next_occurrence(&now, false) {
             Ok(next) => Ok(Some(next.timestamp().as_second())),
             Err(CronError::TimeSearchLimitExceeded) => Err(never()),
             Err(error) => Err(TimingError::Cron(cron.clone(), error.to_string())),
         }
+    }
+
+    /// Returns the zone of a schedule that runs at certain local times. Returns `None` if a change
+    /// of the zone rules cannot repeat or skip a run: in UTC, for a one-time schedule, and for one
+    /// that runs in every hour and so follows elapsed time.
+    pub(super) fn local_zone(&self, rules: &ZoneRules) -> Option<TimeZone> {
+        let Self::Cron { cron, zone } = self else {
+            return None;
+        };
+        if zone == "UTC" {
+            return None;
+        }
+        let pattern = parse(cron).ok()?.pattern;
+        if (0..24).all(|hour| pattern.hour_match(hour).unwrap_or(false)) {
+            return None;
+        }
+        find_zone(zone, rules).ok()
+    }
+
+    /// Returns the run time of a cron schedule that is closest to `time`.
+    pub(super) fn nearest(&self, time: i64, rules: &ZoneRules) -> Option<i64> {
+        let later = self.next_after(time - 1, rules).ok()??;
+        let mut nearest = later;
+        let mut from = time - (later - time).min(OFFSET_CHANGE_MAX_S) - 1;
+        while let Some(earlier) = self.next_after(from, rules).ok()?
+            && earlier < time
+        {
+            nearest = earlier;
+            from = earlier;
+        }
+        Some(nearest)
     }
 }
 
@@ -168,12 +198,9 @@ fn parse(cron: &str) -> Result<Cron, TimingError> {
     parsed.map_err(|error| TimingError::Cron(cron.to_owned(), error.to_string()))
 }
 
-fn find_zone(name: &str) -> Result<TimeZone, TimingError> {
-    // Prefer the system's time zone database, which is usually newer. It may lack old names, so
-    // fall back to the bundled one.
-    let zone = TimeZone::get(name.trim());
-    let zone = zone.or_else(|_| TimeZoneDatabase::bundled().get(name.trim()));
-    zone.map_err(|_| TimingError::Zone(name.to_owned()))
+fn find_zone(name: &str, rules: &ZoneRules) -> Result<TimeZone, TimingError> {
+    let zone = rules.find(name.trim());
+    zone.ok_or_else(|| TimingError::Zone(name.to_owned()))
 }
 
 #[cfg(test)]
@@ -188,10 +215,12 @@ mod tests {
 
     /// Returns the run times after `from` and up to `to`, in UTC.
     fn times(cron: &str, zone: &str, from: &str, to: &str) -> Vec<String> {
-        let timing = Timing::cron(cron, zone).expect("a valid expression");
+        let timing = Timing::cron(cron, zone, &ZoneRules::default()).expect("a valid expression");
         let (mut now, end) = (unix_time(from), unix_time(to));
         let mut times = Vec::new();
-        while let Some(next) = timing.next_after(now).expect("a valid expression")
+        while let Some(next) = timing
+            .next_after(now, &ZoneRules::default())
+            .expect("a valid expression")
             && next <= end
         {
             assert!(next > now, "{cron} in {zone} does not advance after {now}");
@@ -266,10 +295,14 @@ mod tests {
             ("Pacific/Apia", "2011-12-25T00:00:00Z"),
             ("Asia/Kathmandu", "2027-01-01T00:00:00Z"),
         ] {
-            let timing = Timing::cron("* * * * *", zone).expect("a valid expression");
+            let timing =
+                Timing::cron("* * * * *", zone, &ZoneRules::default()).expect("a valid expression");
             let mut now = unix_time(day);
             for _ in 0..10 * 24 * 60 {
-                let next = timing.next_after(now).expect("a time").expect("a next run");
+                let next = timing
+                    .next_after(now, &ZoneRules::default())
+                    .expect("a time")
+                    .expect("a next run");
                 assert_eq!(next, now + 60, "{zone}");
                 now = next;
             }
@@ -284,10 +317,14 @@ mod tests {
             "Africa/Casablanca",
             "UTC",
         ] {
-            let timing = Timing::cron("30 2 * * *", zone).expect("a valid expression");
+            let timing = Timing::cron("30 2 * * *", zone, &ZoneRules::default())
+                .expect("a valid expression");
             let mut now = unix_time("2027-01-01T12:00:00Z");
             for day in 0..36_500 {
-                let next = timing.next_after(now).expect("a time").expect("a next run");
+                let next = timing
+                    .next_after(now, &ZoneRules::default())
+                    .expect("a time")
+                    .expect("a next run");
                 let hours = (next - now) / 3_600;
                 assert!(
                     day == 0 || (22..=26).contains(&hours),
@@ -310,11 +347,12 @@ mod tests {
             ("0 9 * * MON", "Berlin"),
             ("0 9 * * MON", ""),
         ] {
-            let refused = Timing::cron(cron, zone).expect_err(cron);
+            let refused = Timing::cron(cron, zone, &ZoneRules::default()).expect_err(cron);
             assert!(!refused.to_string().is_empty());
         }
         assert!(Timing::at("tomorrow").is_err());
-        let daily = Timing::cron("@daily", "europe/berlin").expect("a valid expression");
+        let daily = Timing::cron("@daily", "europe/berlin", &ZoneRules::default())
+            .expect("a valid expression");
         assert!(matches!(daily, Timing::Cron { zone, .. } if zone == "Europe/Berlin"));
     }
 
@@ -322,12 +360,13 @@ mod tests {
     fn local_times_use_the_offset_of_their_date() {
         let at = unix_time("2027-07-04T07:00:00Z");
         assert_eq!(
-            Timing::at_local("2027-07-04 09:00", "Europe/Berlin"),
+            Timing::at_local("2027-07-04 09:00", "Europe/Berlin", &ZoneRules::default()),
             Ok(Timing::At { at })
         );
-        let daily = Timing::cron("0 9 * * *", "Europe/Berlin").expect("a valid expression");
+        let daily = Timing::cron("0 9 * * *", "Europe/Berlin", &ZoneRules::default())
+            .expect("a valid expression");
         assert_eq!(
-            daily.local_time(at).as_deref(),
+            daily.local_time(at, &ZoneRules::default()).as_deref(),
             Some("2027-07-04T09:00:00+02:00")
         );
     }
@@ -336,7 +375,10 @@ mod tests {
     fn a_one_time_schedule_runs_once() {
         let timing = Timing::at("2027-01-04T09:00:00+01:00").expect("a valid timestamp");
         let at = unix_time("2027-01-04T08:00:00Z");
-        assert_eq!(timing.next_after(at - 1), Ok(Some(at)));
-        assert_eq!(timing.next_after(at), Ok(None));
+        assert_eq!(
+            timing.next_after(at - 1, &ZoneRules::default()),
+            Ok(Some(at))
+        );
+        assert_eq!(timing.next_after(at, &ZoneRules::default()), Ok(None));
     }
 }

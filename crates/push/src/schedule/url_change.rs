@@ -9,7 +9,7 @@ use trellis_queue::managed::{DocumentKind, QueueError, ReplaceDocument, SetQueue
 use trellis_types::TubeName;
 
 use super::Schedule;
-use crate::{Annotations, DeliveryKind};
+use crate::{Annotations, DeliveryKind, Headers};
 
 /// How often the change is attempted when it conflicts with concurrent ones.
 const ATTEMPTS_MAX: usize = 5;
@@ -52,6 +52,14 @@ async fn try_url_change(data_plane: &DataPlane, name: &str) -> Result<(), Comman
             .as_mut()
             .filter(|stored| stored.kind == DeliveryKind::Url)
         {
+            // The request has checked the headers, but they may have been set since then.
+            if !consumer.headers.may_follow(&consumer.url, &url) {
+                consumer.headers = Headers::default();
+                tracing::warn!(
+                    schedule = name,
+                    "removing the custom headers of a schedule, because its URL has another origin"
+                );
+            }
             consumer.url = url;
             consumer.stopped = None;
             // The random value also gives the queue a new version when the URL is the same.

@@ -8,14 +8,14 @@ use trellis_api::{
     routes,
 };
 use trellis_push::{
-    Annotations, Consumer as StoredConsumer, DeliveryKind, Headers, Schedule, Secret, url_origin,
+    Annotations, Consumer as StoredConsumer, DeliveryKind, Headers, Room, Secret, url_origin,
 };
 use trellis_queue::managed::Policy;
 use trellis_types::TubeName;
 
 use super::{render, settings::update};
 use crate::{
-    context::Context, error::command_problem, idempotency::lenient_request_id, local::LocalQueues,
+    context::Context, error::document_problem, idempotency::lenient_request_id, local::LocalQueues,
 };
 
 /// The default concurrency of a webhook queue.
@@ -36,19 +36,20 @@ pub(crate) async fn put(
     let Request {
         path: queue, body, ..
     } = request;
-    let valid = validate(cx.local, &queue, &body).await?;
+    let validate = || validate(cx.local, &queue, &body);
+    let valid = cx.local.with_room(Room::Queue, validate).await?;
     if body.kind == ConsumerKind::Url {
         check_exists(cx.local, &queue).await?;
         cx.local
             .push()?
             .init_outgoing()
             .await
-            .map_err(command_problem)?;
+            .map_err(document_problem)?;
     }
     let candidate = new_secret(cx, "consumer", &queue).await?;
     let mut generated = None;
     let response = change_consumer(cx.local, &queue, |annotations, policy| {
-        generated = set_consumer(annotations, policy, &body, &valid, &candidate);
+        generated = set_consumer(annotations, policy, &body, &valid, &candidate)?;
         Ok(())
     });
     let response = response.await?;
@@ -68,12 +69,15 @@ pub(super) fn set_consumer(
     body: &NewConsumer,
     (given, headers): &(Option<Secret>, Option<Headers>),
     candidate: &Secret,
-) -> Option<String> {
+) -> Result<Option<String>, Problem> {
+    let url = body.url.as_deref().unwrap_or_default();
     if body.kind != ConsumerKind::Url {
         remove_consumer(annotations, policy);
+    } else if headers.is_none() {
+        let advice = "specify the headers for the new URL, or remove them";
+        check_origin(annotations, url, advice)?;
     }
     policy.concurrency = body.concurrency.or(policy.concurrency);
-    let url = body.url.as_deref().unwrap_or_default();
     let generated = match body.kind {
         ConsumerKind::Url => set_receiver(annotations, policy, url, given.as_ref(), candidate),
         ConsumerKind::Pull => None,
@@ -99,7 +103,28 @@ pub(super) fn set_consumer(
         // its circuit breaker.
         consumer.version = rand::random();
     }
-    generated
+    Ok(generated)
+}
+
+/// Refuses a URL that would receive the custom headers of another origin. `advice` ends the error
+/// message, and says how to make the change.
+pub(crate) fn check_origin(
+    annotations: &Annotations,
+    url: &str,
+    advice: &str,
+) -> Result<(), Problem> {
+    match &annotations.consumer {
+        Some(current) if !current.headers.may_follow(&current.url, url) => {
+            let detail = format!(
+                "the custom headers ({}) were set for {}, and would be sent to {}; {advice}",
+                current.headers.names().join(", "),
+                url_origin(&current.url),
+                url_origin(url),
+            );
+            Err(Problem::contradiction("url", &detail))
+        }
+        _ => Ok(()),
+    }
 }
 
 pub(crate) async fn delete(
@@ -231,88 +256,11 @@ fn check_url_option(kind: ConsumerKind, field: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The result of [`put_schedule_queue`].
-#[derive(Default)]
-pub(crate) struct ScheduleQueue {
-    /// The signing secret, if this request generated it.
-    pub(crate) secret: Option<String>,
-    /// Whether the queue still has the schedule's previous URL. It keeps that until the schedule
-    /// itself has been saved.
-    pub(crate) has_other_url: bool,
-}
-
-/// Creates or updates the queue through which a schedule with a URL delivers its webhooks. The
-/// caller must have called [`check_url`].
-pub(crate) async fn put_schedule_queue(
+pub(crate) async fn new_secret(
     cx: &Context<'_>,
+    kind: &str,
     queue: &TubeName,
-    url: &str,
-    previous: Option<&Schedule>,
-) -> Result<ScheduleQueue, Problem> {
-    let candidate = new_secret(cx, "schedule", queue).await?;
-    let is_in_use = previous.is_some_and(|found| found.queue == queue.as_str());
-    let mut result = ScheduleQueue::default();
-    let changed = update(cx.local, queue, |managed| {
-        let (mut annotations, mut policy) = match managed {
-            Some(managed) => (
-                Annotations::read(&managed.annotations),
-                managed.policy.clone(),
-            ),
-            None => Default::default(),
-        };
-        // An interrupted creation leaves an unused queue with a secret that no client has seen.
-        // Discard that consumer, so that this request generates and returns a new secret.
-        if previous.is_none()
-            && annotations.of_schedule
-            && annotations
-                .consumer
-                .as_ref()
-                .is_none_or(|found| candidate.find_original(&found.secrets).is_none())
-            && managed.is_some_and(|found| found.totals.arrivals() == 0)
-        {
-            annotations.consumer = None;
-        }
-        annotations.of_schedule = true;
-        let receiver = annotations
-            .consumer
-            .as_ref()
-            .filter(|found| found.kind == DeliveryKind::Url);
-        result.has_other_url = is_in_use && receiver.is_some_and(|found| found.url != url);
-        result.secret = if result.has_other_url {
-            None
-        } else {
-            set_receiver(&mut annotations, &mut policy, url, None, &candidate)
-        };
-        Ok((policy, annotations.to_bytes().into()))
-    });
-    changed.await?;
-    Ok(result)
-}
-
-/// Marks a schedule's own queue so that the scheduler deletes it once it is unused. Earlier
-/// releases created these queues without the mark.
-pub(crate) async fn mark_schedule_queue(
-    local: &LocalQueues,
-    own_queue: &TubeName,
-    schedule: Option<&Schedule>,
-) -> Result<(), Problem> {
-    if schedule.is_none_or(|schedule| schedule.queue != own_queue.as_str()) {
-        return Ok(());
-    }
-    let marked = change_consumer(local, own_queue, |annotations, _| {
-        annotations.of_schedule = true;
-        Ok(())
-    });
-    // The mark only enables cleanup, so these errors, such as full memory, must not prevent the
-    // change to the schedule.
-    let ignored = [Code::QueueNotFound, Code::QueueClosed, Code::MemoryFull];
-    match marked.await {
-        Err(problem) if !ignored.contains(&problem.code()) => Err(problem),
-        _ => Ok(()),
-    }
-}
-
-async fn new_secret(cx: &Context<'_>, kind: &str, queue: &TubeName) -> Result<Secret, Problem> {
+) -> Result<Secret, Problem> {
     let request = lenient_request_id(cx, kind, queue.as_str());
     Ok(Secret::random().generated_by(
         request.map(|key| key.scoped_hash.unwrap_or(key.hash)),
@@ -322,7 +270,7 @@ async fn new_secret(cx: &Context<'_>, kind: &str, queue: &TubeName) -> Result<Se
 
 /// Makes the consumer a webhook receiver. Existing secrets are kept unless one is given. Returns
 /// the secret that this request, or an earlier attempt of it, has generated.
-fn set_receiver(
+pub(crate) fn set_receiver(
     annotations: &mut Annotations,
     policy: &mut Policy,
     url: &str,
@@ -330,6 +278,7 @@ fn set_receiver(
     candidate: &Secret,
 ) -> Option<String> {
     let before = annotations.consumer.take();
+    let before = before.filter(|before| before.kind == DeliveryKind::Url);
     let mut consumer = StoredConsumer::new(DeliveryKind::Url);
     url.clone_into(&mut consumer.url);
     if let Some(before) = &before {
@@ -337,6 +286,8 @@ fn set_receiver(
         consumer.headers = before.headers.clone();
         consumer.id_prefix.clone_from(&before.id_prefix);
         consumer.added_concurrency = before.added_concurrency;
+    } else {
+        consumer.id_prefix = StoredConsumer::random_id_prefix();
     }
     consumer.added_concurrency |= policy.concurrency.is_none();
     policy.concurrency = policy.concurrency.or(Some(CONCURRENCY_DEFAULT));
@@ -398,7 +349,7 @@ pub(crate) async fn check_url(
 }
 
 /// Changes the annotations and policy of an existing queue, and returns the resulting consumer.
-async fn change_consumer(
+pub(crate) async fn change_consumer(
     local: &LocalQueues,
     queue: &TubeName,
     mut modify: impl FnMut(&mut Annotations, &mut Policy) -> Result<(), Problem>,

@@ -15,7 +15,9 @@ use trellis_queue::{
 use trellis_types::{TubeName, limits, shell_word};
 
 use super::{settings::ATTEMPTS_MAX, share::claim_tube};
-use crate::{auth::access::Caller, context::Context, local::LocalQueues};
+use crate::{
+    auth::access::Caller, context::Context, error::tube_limit_problem, local::LocalQueues,
+};
 
 const CONVERTED: Conversion = Conversion {
     converted: true,
@@ -128,7 +130,7 @@ fn checked_command(
     machine.check_set_queue(&command)?;
     command.queues_max = Some(queues_max(machine, caller, &command.tube)?);
     if machine.tube_id(&command.tube).is_none() && machine.server().tubes >= machine.tubes_max() {
-        return Err(QueueError::TooMany.into());
+        return Err(tube_limit_problem(machine.tubes_max()));
     }
     Ok(Some(command))
 }

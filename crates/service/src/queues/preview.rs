@@ -75,7 +75,7 @@ pub(crate) async fn preview(
         same_headers = current.is_some_and(|value| Some(&value.headers) == valid.1.as_ref());
         // Check again with the consumer, because its annotations count toward the memory limit.
         let secret = Secret::random();
-        consumer::set_consumer(&mut annotations, &mut set.policy, consumer, &valid, &secret);
+        consumer::set_consumer(&mut annotations, &mut set.policy, consumer, &valid, &secret)?;
         set.annotations = annotations.to_bytes().into();
         cx.local
             .read_local(|replica| replica.machine.check_set_queue(&set))??;

@@ -1,22 +1,24 @@
 //! Saving, deleting, pausing and running schedules.
 
+use std::future::ready;
+
 use trellis_api::{
     Code, Problem, Request,
     fields::{message_id, parse_queue},
     routes,
     schedules::{Missed, NewSchedule, Run, Schedule, ScheduleName, schedule_queue_name},
 };
-use trellis_push::{MessageTemplate, Schedule as StoredSchedule, Timing, TimingError};
+use trellis_push::{MessageTemplate, Push, Room, Schedule as StoredSchedule, Timing, TimingError};
 use trellis_queue::managed::{DocumentKind, DropQueue};
 use trellis_types::{TubeName, limits};
 
-use super::{read::find, render};
+use super::{own_queue, read::find, render};
 use crate::{
     context::Context,
-    error::command_problem,
+    error::{command_problem, document_problem},
     idempotency::lenient_request_id,
     local::LocalQueues,
-    queues::consumer::{check_exists, check_url, mark_schedule_queue, put_schedule_queue},
+    queues::consumer::{check_exists, check_url},
     queues::settings::ATTEMPTS_MAX,
 };
 
@@ -37,7 +39,7 @@ pub(crate) async fn put(
     } = request;
     let push = cx.local.push()?;
     let now = push.unix_time();
-    let (queue, mut schedule) = parse(&name, &body, push.default_zone(), now)?;
+    let (queue, mut schedule) = parse(&name, &body, push, now)?;
     let previous = match find(cx.local, &name).await {
         Ok((previous, version)) => Some((previous, version)),
         Err(problem) if problem.code() == Code::ScheduleNotFound => None,
@@ -46,7 +48,10 @@ pub(crate) async fn put(
     let version = previous.as_ref().map_or(0, |(_, version)| *version);
     let previous = previous.map(|(previous, _)| previous);
     if let Some(previous) = &previous {
-        schedule.inherit_from(previous.clone());
+        schedule
+            .inherit_from(previous.clone(), now, push.zone_rules())
+            .map_err(timing_problem)?;
+        schedule.paused = body.paused.unwrap_or(previous.paused);
         keep_exact_body(&mut schedule.message, &previous.message);
     }
     // A one-time schedule may have run before its request is retried, so a time in the past is
@@ -59,30 +64,38 @@ pub(crate) async fn put(
         return Err(Problem::new(Code::BadSchedule, "the time is in the past").with_field("at"));
     }
     precondition.check(version)?;
-    let bytes = schedule.to_bytes().len();
-    if version == 0
-        && let Some(refusal) = cx
-            .local
-            .read_local(|replica| replica.machine.new_document_error(&name, bytes))?
-    {
-        return Err(refusal.into());
+    if let Some(url) = &body.url {
+        own_queue::check(cx.local, &queue, url, previous.as_ref()).await?;
     }
+    let bytes = schedule.to_bytes().len();
+    let check_room = || ready(check_room(cx.local, &name, version, bytes));
     if query.dry_run {
+        if let Err(problem) = check_room().await
+            && !push.has_finished_schedules().await
+        {
+            return Err(problem);
+        }
         return Ok(Schedule {
             error: None,
-            ..respond(cx.local, &name, &body, &schedule, now)
+            ..respond(cx.local, push, &name, &body, &schedule, now)
         });
     }
     match &body.url {
-        Some(url) => check_url(cx.local, &queue, url).await?,
+        Some(url) => {
+            let check = || check_url(cx.local, &queue, url);
+            cx.local.with_room(Room::Queue, check).await?;
+        }
         None => check_exists(cx.local, &queue)
             .await
             .map_err(|problem| problem.with_field("queue"))?,
     }
-    push.init_outgoing().await.map_err(command_problem)?;
+    // This comes before the queue is created, so that a refusal leaves none.
+    cx.local.with_room(Room::Document, check_room).await?;
+    push.init_outgoing().await.map_err(document_problem)?;
     let secret = match &body.url {
         Some(url) => {
-            let prepared = put_schedule_queue(cx, &queue, url, previous.as_ref()).await?;
+            let prepare = || own_queue::put(cx, &name, &queue, url, previous.as_ref());
+            let prepared = cx.local.with_room(Room::Queue, prepare).await?;
             let was_pending = previous
                 .as_ref()
                 .is_some_and(|existing| existing.pending_url.is_some());
@@ -94,8 +107,7 @@ pub(crate) async fn put(
                 .as_ref()
                 .is_some_and(|existing| existing.queue != schedule.queue)
             {
-                mark_schedule_queue(cx.local, &schedule_queue_name(&name)?, previous.as_ref())
-                    .await?;
+                own_queue::mark(cx.local, &schedule_queue_name(&name)?, previous.as_ref()).await?;
             }
             None
         }
@@ -114,7 +126,8 @@ pub(crate) async fn put(
         Err(problem) if problem.code() == Code::Conflict && body.url.is_some() && version != 0 => {
             let (current, version) = find(cx.local, &name).await?;
             let has_only_run = previous.is_some_and(|mut previous| {
-                (previous.next, previous.last) = (current.next, current.last.clone());
+                previous.copy_next(&current);
+                previous.last.clone_from(&current.last);
                 previous.pending_url.clone_from(&current.pending_url);
                 previous == current
             });
@@ -122,8 +135,9 @@ pub(crate) async fn put(
                 precondition.check(version)?;
             }
             if current.timing == schedule.timing {
-                schedule.next = current.next;
+                schedule.copy_next(&current);
             }
+            schedule.paused = body.paused.unwrap_or(current.paused);
             schedule.last = current.last;
             // A concurrent request may have changed the URL.
             schedule.pending_url.clone_from(&body.url);
@@ -138,8 +152,16 @@ pub(crate) async fn put(
     }
     Ok(Schedule {
         secret,
-        ..respond(cx.local, &name, &body, &schedule, now)
+        ..respond(cx.local, push, &name, &body, &schedule, now)
     })
+}
+
+/// Checks that there is room for a schedule of this size, unless it exists and so has a `version`.
+fn check_room(local: &LocalQueues, name: &str, version: u64, bytes: usize) -> Result<(), Problem> {
+    match local.read_local(|replica| replica.machine.new_document_error(name, bytes))? {
+        Some(refusal) if version == 0 => Err(document_problem(refusal)),
+        _ => Ok(()),
+    }
 }
 
 /// Keeps the stored body if a client has sent back the altered form of it that a response showed.
@@ -154,12 +176,13 @@ fn keep_exact_body(new: &mut MessageTemplate, previous: &MessageTemplate) {
 /// Renders a schedule, with a warning if `CRON_TZ=` has overridden the requested zone.
 fn respond(
     local: &LocalQueues,
+    push: &Push,
     name: &str,
     new: &NewSchedule,
     schedule: &StoredSchedule,
     now: i64,
 ) -> Schedule {
-    let mut response = render::schedule(local, name, schedule, now);
+    let mut response = render::schedule(local, push, name, schedule, now);
     if let (Some(cron), Some(requested), Some(used)) = (&new.cron, &new.zone, &response.zone)
         && cron.contains("TZ=")
         && !requested.trim().eq_ignore_ascii_case(used)
@@ -171,21 +194,34 @@ fn respond(
     response
 }
 
+fn timing_problem(error: TimingError) -> Problem {
+    let problem = Problem::new(Code::BadSchedule, error.to_string());
+    match error {
+        TimingError::Cron(..) | TimingError::TooLong(_) | TimingError::NeverMatches(_) => {
+            problem.with_field("cron")
+        }
+        TimingError::Zone(_) => problem.with_field("zone"),
+        // This error has no field, because released clients take this code with the field `at`
+        // to mean that the time has passed.
+        TimingError::At(_) => problem,
+    }
+}
+
 /// Validates a schedule, and returns it with its queue.
 fn parse(
     name: &str,
     new: &NewSchedule,
-    default_zone: &str,
+    push: &Push,
     now: i64,
 ) -> Result<(TubeName, StoredSchedule), Problem> {
     let timing = match (&new.cron, &new.at) {
         (Some(cron), None) => {
-            let zone = new.zone.as_deref().unwrap_or(default_zone);
-            Timing::cron(cron, zone)
+            let zone = new.zone.as_deref().unwrap_or(push.default_zone());
+            Timing::cron(cron, zone, push.zone_rules())
         }
         (None, Some(at)) => match (Timing::at(at), &new.zone) {
             (timing, None) => timing,
-            (Err(_), Some(zone)) => Timing::at_local(at, zone),
+            (Err(_), Some(zone)) => Timing::at_local(at, zone, push.zone_rules()),
             (Ok(_), Some(_)) => {
                 let detail = "`at` already has a UTC offset; remove either the offset or `zone`";
                 return Err(Problem::contradiction("zone", detail));
@@ -196,18 +232,6 @@ fn parse(
                 "cron",
                 "specify exactly one of `cron` and `at`",
             ));
-        }
-    };
-    let timing_problem = |error: TimingError| {
-        let problem = Problem::new(Code::BadSchedule, error.to_string());
-        match error {
-            TimingError::Cron(..) | TimingError::TooLong(_) | TimingError::NeverMatches(_) => {
-                problem.with_field("cron")
-            }
-            TimingError::Zone(_) => problem.with_field("zone"),
-            // This error has no field, because released clients take this code with the field `at`
-            // to mean that the time has passed.
-            TimingError::At(_) => problem,
         }
     };
     let timing = timing.map_err(timing_problem)?;
@@ -231,10 +255,10 @@ fn parse(
         Missed::Skip => trellis_push::MissedRunPolicy::Skip,
     };
 
-    let mut schedule =
-        StoredSchedule::new(timing, &queue, message, missed, now).map_err(timing_problem)?;
+    let mut schedule = StoredSchedule::new(timing, &queue, message, missed, now, push.zone_rules())
+        .map_err(timing_problem)?;
 
-    schedule.paused = new.paused;
+    schedule.paused = new.paused.unwrap_or_default();
     Ok((queue, schedule))
 }
 
@@ -248,7 +272,7 @@ pub(crate) async fn delete(
     } = request;
     let (schedule, version) = find(cx.local, &name).await?;
     let own_name = schedule_queue_name(&name)?;
-    mark_schedule_queue(cx.local, &own_name, Some(&schedule)).await?;
+    own_queue::mark(cx.local, &own_name, Some(&schedule)).await?;
     cx.local
         .replace_document(DocumentKind::Schedule, &name, version, None)
         .await?;
@@ -288,12 +312,15 @@ pub(crate) async fn resume(
 }
 
 async fn set_paused(local: &LocalQueues, name: &str, paused: bool) -> Result<Schedule, Problem> {
-    let now = local.push()?.unix_time();
+    let push = local.push()?;
+    let now = push.unix_time();
     let (mut schedule, version) = find(local, name).await?;
     if schedule.paused != paused {
         schedule.paused = paused;
         if !paused {
-            schedule.next = schedule.timing.next_after(now).unwrap_or_default();
+            schedule
+                .skip_until(now, push.zone_rules())
+                .map_err(timing_problem)?;
         }
         local
             .replace_document(
@@ -304,7 +331,7 @@ async fn set_paused(local: &LocalQueues, name: &str, paused: bool) -> Result<Sch
             )
             .await?;
     }
-    Ok(render::schedule(local, name, &schedule, now))
+    Ok(render::schedule(local, push, name, &schedule, now))
 }
 
 pub(crate) async fn run(

@@ -3,8 +3,10 @@
 use trellis_api::{
     Code, Problem, Request,
     fields::check_range,
+    permissions::Permission,
     routes,
-    schedules::{Schedule, ScheduleName, ScheduleQuery, Schedules},
+    schedules::{QueueSchedules, Schedule, ScheduleName, ScheduleQuery, Schedules},
+    tokens::Access,
 };
 use trellis_push::Schedule as StoredSchedule;
 use trellis_queue::managed::DocumentKind;
@@ -18,6 +20,8 @@ use crate::{
 };
 
 const LIMIT_MAX: u32 = 100;
+/// The number of names in [`QueueSchedules`].
+const NAMES_MAX: usize = 10;
 
 pub(crate) async fn list(
     cx: &Context<'_>,
@@ -50,7 +54,8 @@ async fn list_local(
     query: ScheduleQuery,
     limit: usize,
 ) -> Result<(Schedules, Permit), Problem> {
-    let now = local.push()?.unix_time();
+    let push = local.push()?;
+    let now = push.unix_time();
     let found = local.read_page(move |replica| {
         let all = replica.machine.documents(DocumentKind::Schedule);
         let mut names: Vec<_> = all
@@ -73,7 +78,8 @@ async fn list_local(
     let mut schedules = Vec::new();
     for (name, value) in found.iter().take(limit) {
         schedules.extend(
-            StoredSchedule::read(value).map(|stored| render::schedule(local, name, &stored, now)),
+            StoredSchedule::read(value)
+                .map(|stored| render::schedule(local, push, name, &stored, now)),
         );
         // Yield to other tasks. Each schedule contains a whole message, so parsing a page is slow.
         tokio::task::yield_now().await;
@@ -98,12 +104,29 @@ pub(crate) async fn show(
         ..
     } = request;
     let (schedule, _) = find(cx.local, &name).await?;
+    let push = cx.local.push()?;
     Ok(render::schedule(
         cx.local,
+        push,
         &name,
         &schedule,
-        cx.local.push()?.unix_time(),
+        push.unix_time(),
     ))
+}
+
+pub(crate) async fn count(
+    cx: &Context<'_>,
+    request: Request<routes::CountSchedules>,
+) -> Result<QueueSchedules, Problem> {
+    let _slot = cx.local.read_slot().await?;
+    cx.local.catch_up().await?;
+    let mut names = cx.local.push()?.schedules_sending_to(&request.path).await;
+    let count = names.len() as u64;
+    if !cx.caller.may(Permission::Queue(Access::Read, "*")) {
+        names.clear();
+    }
+    names.truncate(NAMES_MAX);
+    Ok(QueueSchedules { count, names })
 }
 
 /// Returns a schedule of this group, with the version of its document.

@@ -4,7 +4,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::value::to_raw_value;
 use trellis_api::embedding::{Embedded, embed};
 use trellis_api::schedules::{LastStatus, Missed, Schedule, schedule_queue_name};
-use trellis_push::{Annotations, LastRun, Schedule as StoredSchedule, Timing};
+use trellis_push::{Annotations, LastRun, Push, Schedule as StoredSchedule, Timing};
 use trellis_queue::managed::Message;
 use trellis_types::{Priority, TubeName};
 
@@ -15,6 +15,7 @@ const NEXT_SHOWN: usize = 5;
 
 pub(super) fn schedule(
     local: &LocalQueues,
+    push: &Push,
     name: &str,
     schedule: &StoredSchedule,
     now: i64,
@@ -26,7 +27,7 @@ pub(super) fn schedule(
     let next = if schedule.paused {
         Vec::new()
     } else {
-        schedule.next_times(now, NEXT_SHOWN)
+        schedule.next_times(now, NEXT_SHOWN, push.zone_rules())
     };
     let last = schedule.last.as_ref();
     let failure = diagnose(local, name, schedule, now);
@@ -52,7 +53,7 @@ pub(super) fn schedule(
         paused: schedule.paused,
         next_local: next
             .iter()
-            .filter_map(|time| schedule.timing.local_time(*time))
+            .filter_map(|time| schedule.timing.local_time(*time, push.zone_rules()))
             .collect(),
         warnings: schedule.timing.warnings(),
         next: next.into_iter().map(format_seconds).collect(),

@@ -13,7 +13,7 @@ use trellis_api::{
     Operation, Problem, RawRequest, RawResponse, Request,
     routes::{CreateToken, PutQueue},
 };
-use trellis_push::{Push, PushMetrics, PushSettings, UrlPolicy};
+use trellis_push::{Push, PushMetrics, PushSettings, UrlPolicy, ZoneRules};
 use trellis_service::{AccessControl, Authenticator, Caller, Endpoints, QueueService, TokenPolicy};
 use trellis_types::{AllowList, GroupId, Network, TubeName};
 
@@ -160,11 +160,20 @@ impl Group {
 }
 
 fn start_service(cluster: &Cluster, name: &str) -> QueueService {
+    start_service_with(ZoneRules::default(), cluster, name)
+}
+
+pub(crate) fn start_service_with(
+    zone_rules: ZoneRules,
+    cluster: &Cluster,
+    name: &str,
+) -> QueueService {
     let node = cluster.node(name);
     let loopback: Network = "127.0.0.0/8".parse().expect("a network");
     let settings = PushSettings {
         url_policy: UrlPolicy::new([loopback].into_iter().collect()),
         default_zone: "UTC".to_owned(),
+        zone_rules,
         webhooks_max: 2_000,
         webhook_bytes: 128 << 20,
         schedule_updates_max: 256,

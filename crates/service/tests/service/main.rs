@@ -16,6 +16,7 @@ mod pipeline;
 mod privacy;
 mod provisional;
 mod reports;
+mod schedules;
 mod settings;
 mod shares;
 mod sqs_settings;

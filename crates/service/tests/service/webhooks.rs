@@ -84,6 +84,58 @@ fn headers_and_the_id_prefix_are_kept_until_they_are_replaced() {
 }
 
 #[test]
+fn a_new_webhook_gets_a_random_id_prefix_and_an_existing_one_keeps_its_own() {
+    let group = Group::start();
+    let (_listener, url) = receiver();
+    let queues = ["a", "b"].map(|name| group.create_queue(name));
+    let put = |queue: &TubeName, consumer: &Value| {
+        let saved = group.call(PutConsumer::request(queue.clone(), body(consumer.clone())));
+        saved.expect("a consumer").id_prefix
+    };
+    let webhook = json!({"kind": "url", "url": url});
+    put(&queues[1], &json!({"kind": "function"}));
+    let [first, second] = queues
+        .each_ref()
+        .map(|queue| put(queue, &webhook).expect("a prefix"));
+    assert_ne!(first, second);
+    let moved = json!({"kind": "url", "url": receiver().1});
+    assert_eq!(put(&queues[0], &moved), Some(first));
+
+    // The webhooks of earlier releases have no prefix either.
+    let without_prefix = json!({"kind": "url", "url": url, "id_prefix": ""});
+    put(&queues[0], &without_prefix);
+    assert_eq!(put(&queues[0], &webhook), None);
+}
+
+#[test]
+fn custom_headers_do_not_follow_a_url_to_another_origin() {
+    let group = Group::start();
+    let receivers = [receiver(), receiver()];
+    let [old, new] = receivers.each_ref().map(|(_, url)| url);
+    let queue = group.create_queue("q");
+    let put = |url: &str, mut consumer: Value| {
+        consumer["kind"] = "url".into();
+        consumer["url"] = url.into();
+        let saved = group.call(PutConsumer::request(queue.clone(), body(consumer)));
+        saved.map(|saved| saved.headers)
+    };
+    put(old, json!({"headers": {"X-Key": "private"}})).expect("a webhook");
+    let kept = put(&format!("{old}/v2"), json!({})).expect("the same origin");
+    assert_eq!(kept, ["x-key"]);
+
+    let before = show(&group, &Caller::node(), &queue);
+    let problem = put(new, json!({"concurrency": 3})).expect_err("another origin");
+    assert_eq!(problem.code(), Code::Contradiction);
+    assert!(problem.detail().contains("x-key"), "{problem:?}");
+    let after = show(&group, &Caller::node(), &queue);
+    assert_eq!(after["version"], before["version"]);
+
+    put(new, json!({"headers": {"X-Key": "other"}})).expect("new headers");
+    put(old, json!({"headers": {}})).expect("no headers");
+    put(new, json!({})).expect("nothing to protect");
+}
+
+#[test]
 fn only_administrators_see_the_path_and_query_of_a_url() {
     let (group, (_listener, url)) = (Group::start(), receiver());
     let (queue, full_url) = (

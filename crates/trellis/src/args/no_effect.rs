@@ -57,6 +57,7 @@ const CHANGES: &[&str] = &[
     "schedules create fresh --cron @yearly --queue work",
     "schedules create @yearly --queue work",
     "schedules create fresh --at 2099-01-01T00:00:00Z --url http://$API/",
+    "schedules remove yearly",
     "import --backup backup --to $NODE",
     "import --backup backup --out fresh",
     "import --binlog log --to $NODE",
@@ -281,6 +282,7 @@ impl Fixture {
             "queues send kept 5",
             "queues pull kept",
             "queues ack kept 5.1",
+            "schedules create yearly --at 2099-01-01T00:00:00Z --queue work",
         ] {
             let output = fixture.run(line);
             assert!(output.status.success(), "{line}: {output:?}");

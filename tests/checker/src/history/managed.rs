@@ -71,6 +71,10 @@ pub enum Event {
     /// A run of the schedule delivered version `body` of the body to version `url` of the URL.
     /// Afterwards the schedule had version `stored` of the body.
     UrlRun { body: u32, url: u32, stored: u32 },
+    /// A daily schedule delivered `runs` messages on one day, while the nodes had different zone
+    /// rules. `was_inherited` means that after its removal, a new schedule took over its queue with
+    /// an undelivered message.
+    DailySchedule { runs: usize, was_inherited: bool },
     /// A long poll received a message, with a lease that outlasts the run and is never settled. If
     /// another poll had received the same message, `earlier_poll` is when that one began.
     LongLease {

@@ -158,7 +158,7 @@ pub enum Action {
     Abandon,
     /// The consumer drops its connection.
     Crash,
-    /// The webhook receiver responds with 429, 502, 503 or 504 during an outage.
+    /// The webhook receiver responds with a status such as 429 or 503 during an outage.
     Unavailable,
     /// The webhook receiver responds with 429 because it is at its capacity, while other requests
     /// succeed.
@@ -199,7 +199,7 @@ impl Scenario {
             _ => None,
         };
         let redrives = operation == Some(Operation::Redrive);
-        let status = pick(random, &[None, Some(429), Some(502), Some(503), Some(504)]);
+        let status = pick(random, &[None, Some(429), Some(502), Some(503), Some(521)]);
         let outage = Outage {
             start_ms: status.map_or(0, |_| pick(random, &[0, 1_500])),
             length_ms: random.random_range(1_000..12_000),

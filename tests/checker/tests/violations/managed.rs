@@ -384,10 +384,34 @@ fn the_url_and_the_body_of_a_schedule_change_together() {
 }
 
 #[test]
+fn a_daily_schedule_runs_once_and_leaves_no_message_to_its_successor() {
+    let ended = |runs, was_inherited| {
+        history(|_| {}).event(Event::DailySchedule {
+            runs,
+            was_inherited,
+        })
+    };
+    ended(1, false).assert_passes();
+    ended(2, false).assert_violates(&[M5]);
+    ended(1, true).assert_violates(&[M5]);
+}
+
+#[test]
 fn the_breaker_starves_no_untried_message() {
     let sent = history(|scenario| scenario.consumers = vec![Consumer::Webhook]);
     sent.wait(60).work(0, Ack).assert_passes();
     sent.wait(90).work(0, Ack).assert_violates(&[M5]);
+}
+
+#[test]
+fn a_webhook_is_retried_only_after_a_delay() {
+    let failed = history(|scenario| {
+        scenario.consumers = vec![Consumer::Webhook];
+        scenario.max_retries = 1;
+    })
+    .work(0, Fail);
+    failed.wait(1).work(0, Ack).assert_passes();
+    failed.work(0, Ack).assert_violates(&[M5]);
 }
 
 #[test]

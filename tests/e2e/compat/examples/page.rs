@@ -118,8 +118,12 @@ fn normalize(output: &str) -> String {
     text
 }
 
-/// Replaces a word such as `2026-01-02T03:04:05.6Z`, `58ms`, `6s` or `0.8`.
+/// Replaces a word such as `2026-01-02T03:04:05.6Z`, `58ms`, `6s` or `0.8`, and removes the random
+/// prefix of a webhook's ID.
 fn mask(word: &str) -> &str {
+    if let Some(dash) = word.find("-msg_") {
+        return &word[dash..];
+    }
     let unit = word.trim_start_matches(|c: char| c.is_ascii_digit() || "-T:.".contains(c));
     let is_time = match unit {
         "Z" | "ms" | "s" => unit != word,

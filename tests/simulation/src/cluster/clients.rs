@@ -17,7 +17,7 @@ use trellis_testkit::recording::{
 };
 
 use super::{
-    host::WALL_START_MS,
+    host::{WALL_START_MS, ZONE_DISAGREEMENT_S},
     net::{CLIENT_HOST, CLIENT_HOST_NAME, Net, Port, Socket},
     webhooks::Receivers,
 };
@@ -76,6 +76,7 @@ thread_local! {
 
 impl Environment for ClientHost {
     const RUNS_ONLY_THIS_BUILD: bool = true;
+    const ZONE_DISAGREEMENT_S: Option<u32> = Some(ZONE_DISAGREEMENT_S);
 
     type Stream = Socket;
 

@@ -25,7 +25,9 @@ use trellis_http::{ApiSettings, serve_api_streams};
 use trellis_node::{
     BootError, BootParts, Environment, Node, NodeSettings, ServingState, WallClock, boot_with,
 };
-use trellis_push::{OutgoingMode, Push, PushMetrics, PushSettings, Transport, UrlPolicy};
+use trellis_push::{
+    OutgoingMode, Push, PushMetrics, PushSettings, Transport, UrlPolicy, ZoneRules,
+};
 use trellis_service::{AccessControl, QueueService};
 use trellis_types::NodeId;
 
@@ -38,6 +40,8 @@ use super::{
 
 /// The wall clock time at the start of a run: 2026-01-01, in milliseconds since the Unix epoch.
 pub(super) const WALL_START_MS: i64 = 1_767_225_600_000;
+/// The most by which the hosts disagree about the offset of a simulated time zone.
+pub(super) const ZONE_DISAGREEMENT_S: u32 = 6;
 
 /// With their IDs, the initial members first scrub 15 to 19 s into a run, when the load has begun.
 /// The pause between periodic scrubs allows a process only one in most runs.
@@ -353,6 +357,10 @@ fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
     let settings = PushSettings {
         url_policy: UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect()),
         default_zone: "UTC".to_owned(),
+        zone_rules: ZoneRules::with_offsets(move |zone| {
+            let offset_s: u32 = zone.strip_prefix("Simulated/")?.parse().ok()?;
+            Some((offset_s + host % 3 * ZONE_DISAGREEMENT_S / 2).cast_signed())
+        }),
         webhooks_max: 2_000,
         webhook_bytes: 128 << 20,
         schedule_updates_max: 256,

@@ -29,7 +29,8 @@ impl Receivers {
         self.responders.lock().push(None);
         let receivers = self.clone();
         Endpoint {
-            url: format!("http://127.0.0.1/{number}"),
+            // The port gives each receiver an origin of its own.
+            url: format!("http://127.0.0.1:{}/{number}", 1_024 + number % 60_000),
             serve: Box::pin(async move { receivers.responders.lock()[number] = Some(responder) }),
         }
     }

@@ -40,6 +40,10 @@ pub trait Environment: Send + Sync + 'static {
     /// previous release lacks, and that no feature level announces.
     const RUNS_ONLY_THIS_BUILD: bool = false;
 
+    /// Whether the nodes know the zones `Simulated/N`, which are N seconds ahead of UTC, and
+    /// disagree about them by up to this many seconds more.
+    const ZONE_DISAGREEMENT_S: Option<u32> = None;
+
     /// Connects to the beanstalkd port of the node with this index. The future may never complete,
     /// so the caller must apply a timeout.
     fn connect(&self, node: usize) -> ConnectFuture<Self::Stream>;

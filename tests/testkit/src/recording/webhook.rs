@@ -16,6 +16,18 @@ pub struct Webhook {
     pub body: Vec<u8>,
 }
 
+impl Webhook {
+    /// The part of `webhook-id` that precedes the message ID.
+    pub fn id_prefix(&self) -> &str {
+        &self.id[..self.id.rfind("msg_").unwrap_or(0)]
+    }
+
+    /// The message ID in `webhook-id`.
+    pub fn message_id(&self) -> &str {
+        &self.id[self.id_prefix().len()..]
+    }
+}
+
 /// A status code and an optional header, as a name and a value.
 pub type WebhookResponse = (u16, Option<(&'static str, &'static str)>);
 

@@ -126,6 +126,7 @@ fn entry(id: OperationId) -> Entry {
         ListInFlight => on(Shared, |c| c.get("in-flight")),
         ListWorkers => on(Shared, |c| c.get("workers?limit=1000")),
         ListSchedules => on(Shared, |c| c.get("schedules")),
+        CountSchedules => on(Shared, |c| c.get("queues/{queue}/schedules")),
         ShowSchedule => on(Shared, |c| c.get("schedules/idle-{index}")),
         PutSchedule | DeleteSchedule => on(Empty, |c| with_schedule(c, || Ok(()))),
         PauseSchedule | ResumeSchedule => {

@@ -6,6 +6,7 @@ mod history;
 mod long_leases;
 mod order;
 mod retention;
+mod schedules;
 mod timing;
 mod trace;
 mod webhooks;
@@ -35,8 +36,10 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
             timing::check_leases(&trace),
             timing::check_retention(&trace),
             webhooks::check_replaced_consumer(&trace),
+            webhooks::check_retry_pace(&trace, coverage),
             webhooks::check_starvation(&trace),
             webhooks::check_url_changes(&trace, coverage),
+            schedules::check_daily_runs(&trace, coverage),
             retention::check_no_late_delivery(&trace, coverage),
             retention::check_discarded(&trace, coverage),
         ];

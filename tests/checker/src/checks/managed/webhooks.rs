@@ -1,16 +1,66 @@
-//! Checks M5: changes of a queue's consumer or a schedule's URL take effect, and the circuit
-//! breaker starves no message. The module `failures` checks that an outage costs no retries.
+//! Checks M5: changes of a queue's consumer or a schedule's URL take effect, the circuit breaker
+//! starves no message, and retries flood no receiver. The module `failures` checks that an outage
+//! costs no retries.
 
 use super::trace::ScenarioTrace;
 use crate::{
     Coverage, Finding, Invariant,
-    history::{SECOND, managed::Event},
-    workload::scenario::{Consumer, Operation},
+    history::{MILLI, SECOND, managed::Event},
+    workload::scenario::{Action, Consumer, Operation},
 };
 
 /// The longest wait for a message's first delivery: the minute that the circuit breaker may take,
 /// plus the message's delay and the backlog before it.
 const FIRST_ATTEMPT_DELAY_MAX: u64 = 80 * SECOND;
+
+/// The shortest time from a webhook's failure to its retry: one second, less the jitter of a
+/// queue's backoff and the error of cluster time.
+const RETRY_DELAY_MIN: u64 = 400 * MILLI;
+
+/// Checks that a healthy cluster waits before it retries a webhook, even in a queue without a
+/// backoff.
+pub(super) fn check_retry_pace(
+    trace: &ScenarioTrace<'_>,
+    coverage: &mut Coverage,
+) -> Result<(), Finding> {
+    let load = trace.run.header.managed;
+    // With these operations, the operator asks for a delivery at once.
+    let is_restarted = matches!(
+        trace.scenario.operation,
+        Some(Operation::Redrive | Operation::Replace(_))
+    );
+    if trace.scenario.consumers != [Consumer::Webhook]
+        || is_restarted
+        || !load.is_some_and(|load| load.all_faults_known)
+    {
+        return Ok(());
+    }
+    for message in &trace.messages {
+        for (failed, next) in message
+            .deliveries
+            .iter()
+            .zip(message.deliveries.iter().skip(1))
+        {
+            let Some((failed_at, Action::Fail | Action::Unavailable | Action::Throttle)) =
+                failed.action
+            else {
+                continue;
+            };
+            if !trace
+                .run
+                .is_fault_free(failed.received_at, next.received_at)
+            {
+                continue;
+            }
+            coverage.add_managed("webhook retries that had to wait", 1);
+            if next.received_at < failed_at + RETRY_DELAY_MIN {
+                let description = "a webhook was retried without a delay";
+                return trace.violation(Invariant::M5, next.received_at, description, &[message]);
+            }
+        }
+    }
+    Ok(())
+}
 
 /// Checks that a message sent after the consumer was replaced does not go to the old consumer.
 pub(super) fn check_replaced_consumer(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {

@@ -87,7 +87,7 @@ fn webhook_receiver() {
         );
             assert_eq!(forged, "401");
             shell.run("trellis webhooks rotate-secret orders; trellis queues send orders 19");
-            receiver.wait_for_output("received msg_2 19");
+            receiver.wait_for_output("-msg_2 19");
         },
     );
 }

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -37,6 +37,8 @@ pub(super) struct ScenarioContext<P> {
     pub(super) scenario: Scenario,
     /// The operator has replaced the initial consumers.
     pub(super) consumers_replaced: AtomicBool,
+    /// The ID prefix of the first webhook, which all later ones must have too.
+    pub(super) id_prefix: OnceLock<String>,
     /// The number of nodes that have an HTTP API.
     pub(super) nodes: usize,
     /// A counter that selects nodes in round-robin order.
@@ -80,6 +82,7 @@ impl<P: Environment> ScenarioContext<P> {
             scenario,
             nodes,
             consumers_replaced: AtomicBool::new(false),
+            id_prefix: OnceLock::new(),
             node_cursor: AtomicUsize::new(number as usize),
             deliveries: Mutex::default(),
         });

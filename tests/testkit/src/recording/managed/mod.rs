@@ -10,6 +10,7 @@ mod burial;
 mod callers;
 mod context;
 mod conversion;
+mod daily_schedule;
 mod delays;
 mod failed_jobs;
 mod history;
@@ -98,10 +99,11 @@ impl Load {
                 let scenario = Scenario::generate(self.seed, number, self.groups);
                 let context = ScenarioContext::start(shared.clone(), number, scenario, self.nodes);
                 running.spawn(async move {
-                    let results: [_; 5] = tokio::join!(
+                    let results: [_; 6] = tokio::join!(
                         biased;
                         operator::run(&context),
                         url_schedule::run(&context),
+                        daily_schedule::run(&context),
                         sqs::run(&context),
                         long_leases::run(&context),
                         failed_jobs::run(&context),

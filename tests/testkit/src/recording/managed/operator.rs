@@ -221,6 +221,12 @@ impl<P: Environment> Operator<'_, P> {
                 payload["outage_grace_s"] = 0.into();
             }
             if let Some((custom, prefix)) = receiver::options(self.context) {
+                if P::RUNS_ONLY_THIS_BUILD
+                    && consumer == Consumer::OtherWebhook
+                    && self.context.scenario.consumers == [Consumer::Webhook]
+                {
+                    self.check_origin_is_kept(&payload).await?;
+                }
                 payload["headers"] = json!({"X-Queue": custom});
                 payload["id_prefix"] = prefix.into();
             }
@@ -234,6 +240,17 @@ impl<P: Environment> Operator<'_, P> {
                     )
                     .await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that a webhook with custom headers refuses `payload`, which has another origin and
+    /// no headers.
+    async fn check_origin_is_kept(&self, payload: &serde_json::Value) -> Result<(), String> {
+        let request = Request::queue("PUT", self.queue, "/consumer").json(payload);
+        let response = self.context.expect_ok(request, &["contradiction"]).await?;
+        if response.status < 300 {
+            return Err("custom headers followed a webhook to another origin".to_owned());
         }
         Ok(())
     }

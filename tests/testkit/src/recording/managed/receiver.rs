@@ -35,6 +35,22 @@ pub(super) fn options<P>(context: &ScenarioContext<P>) -> Option<(&str, &'static
         .then_some((context.scenario.queue.as_str(), "test-"))
 }
 
+/// Records a webhook whose custom header or ID prefix is not the one that it should have.
+fn check_options<P: Environment>(context: &ScenarioContext<P>, webhook: &Webhook) {
+    let first_prefix = context
+        .id_prefix
+        .get_or_init(|| webhook.id_prefix().to_owned());
+    let (custom, prefix) = options(context).unwrap_or(("", first_prefix));
+    let response = if webhook.custom_header != custom || webhook.id_prefix() != prefix {
+        format!("expected the header {custom:?} and the ID prefix {prefix:?}: {webhook:?}")
+    } else if P::RUNS_ONLY_THIS_BUILD && prefix.is_empty() {
+        format!("expected a random ID prefix: {webhook:?}")
+    } else {
+        return;
+    };
+    context.record(Event::Unexpected { response });
+}
+
 /// Spawns a receiver in `tasks` and returns its URL.
 pub(super) fn start<P: Environment>(
     context: &Arc<ScenarioContext<P>>,
@@ -52,19 +68,12 @@ pub(super) fn start<P: Environment>(
     let handler: Responder = Arc::new(move |webhook| {
         let (context, workers) = (responder_context.clone(), workers.clone());
         Box::pin(async move {
-            let (custom, prefix) = options(&context).unwrap_or_default();
-            let id = webhook.id.strip_prefix(prefix);
-            if webhook.custom_header != custom || id.is_none() {
-                let response = format!(
-                    "expected the header {custom:?} and the ID prefix {prefix:?}: {webhook:?}"
-                );
-                context.record(Event::Unexpected { response });
-            }
+            check_options(&context, &webhook);
             let plan = context.on_delivered(Delivery {
                 consumer,
                 from,
                 node: None,
-                id: id.unwrap_or(&webhook.id).to_owned(),
+                id: webhook.message_id().to_owned(),
                 body: String::from_utf8_lossy(&webhook.body).into_owned(),
                 attempt: webhook.attempt,
                 failures: None,

@@ -81,7 +81,8 @@ impl<P: Environment> Schedule<'_, P> {
         let handler: Responder = Arc::new(move |webhook| {
             let body = serde_json::from_slice(&webhook.body).ok();
             let mut deliveries = deliveries.lock().unwrap_or_else(PoisonError::into_inner);
-            deliveries.entry(webhook.id).or_insert((body, change));
+            let id = webhook.message_id().to_owned();
+            deliveries.entry(id).or_insert((body, change));
             Box::pin(async { (200, None) })
         });
         let Endpoint { url, serve } = (self.context.shared.environment.endpoint(handler))
