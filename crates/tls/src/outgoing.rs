@@ -17,16 +17,14 @@ pub fn outgoing() -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_provider(Arc::clone(&crypto_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
-    let inner = WebPkiServerVerifier::builder_with_provider(roots().into(), crypto_provider())
-        .build()
-        .map_err(|error| format!("cannot load the system's trusted certificates: {error}"))?;
     let trusted = named_certificates().unwrap_or_else(|reason| {
-        tracing::warn!(
-            why = reason,
-            "no self-signed certificate of SSL_CERT_FILE is trusted"
-        );
+        tracing::warn!(why = reason, "no certificate of SSL_CERT_FILE is trusted");
         Vec::new()
     });
+    let inner =
+        WebPkiServerVerifier::builder_with_provider(roots(&trusted).into(), crypto_provider())
+            .build()
+            .map_err(|error| format!("cannot load the system's trusted certificates: {error}"))?;
     let verifier = AllowSelfSigned { inner, trusted };
     Ok(builder
         .dangerous()
@@ -34,15 +32,19 @@ pub fn outgoing() -> Result<ClientConfig, String> {
         .with_no_client_auth())
 }
 
-fn roots() -> RootCertStore {
-    let mut sources = vec![load_native_certs()];
-    // With one of these variables, the call above loads nothing else. Trusting a private CA would
-    // then cut off all public servers.
-    if env::var_os("SSL_CERT_FILE").is_some() || env::var_os("SSL_CERT_DIR").is_some() {
-        let dirs = openssl_probe::candidate_cert_dirs();
-        sources.extend(dirs.map(|dir| load_certs_from_paths(None, Some(dir))));
-    }
+/// Returns the system's CAs, those in `SSL_CERT_DIR`, and `named`.
+fn roots(named: &[CertificateDer<'static>]) -> RootCertStore {
+    // With one of the variables, `load_native_certs` loads nothing else. Trusting a private CA
+    // would then cut off all public servers.
+    let sources = match (env::var_os("SSL_CERT_FILE"), env::var_os("SSL_CERT_DIR")) {
+        (None, None) => vec![load_native_certs()],
+        (_, dirs) => (dirs.iter().flat_map(env::split_paths))
+            .chain(openssl_probe::candidate_cert_dirs().map(Path::to_owned))
+            .map(|dir| load_certs_from_paths(None, Some(&dir)))
+            .collect(),
+    };
     let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(named.iter().cloned());
     for source in sources {
         for error in source.errors {
             tracing::warn!(%error, "cannot load a trusted CA certificate");
@@ -97,7 +99,7 @@ mod tests {
         let all = load_certs_from_paths(Some(private.as_ref()), Some("/etc/ssl/certs".as_ref()));
         let mut expected = RootCertStore::empty();
         expected.add_parsable_certificates(all.certs);
-        let trusted = roots().roots;
+        let trusted = roots(&named_certificates().expect("a PEM file")).roots;
         assert!(expected.len() > 1, "install ca-certificates");
         assert!(expected.roots.iter().all(|root| trusted.contains(root)));
     }
