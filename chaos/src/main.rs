@@ -90,6 +90,9 @@ struct RunArgs {
     /// Minimum number of acknowledged operations per second.
     #[arg(long, default_value_t = 500.0)]
     rate: f64,
+    /// Require no rate and no time bounds, as for a debug build or a busy machine.
+    #[arg(long, conflicts_with = "rate")]
+    slow: bool,
     /// Workload profile.
     #[arg(long, default_value = "crowded")]
     profile: String,
@@ -209,7 +212,7 @@ fn run_bench(nemeses: &[String], binary: &Path, keep_dir: PathBuf) -> Result<boo
         keep_all: false,
     };
     let lasting = NEMESIS_KINDS.iter().filter(|kind| kind.lasting);
-    let sequences = Plan::ALL.into_iter().filter(|plan| *plan != Plan::Random);
+    let sequences = Plan::ALL.into_iter().filter(|plan| plan.is_sequence());
     let mut rows: Vec<_> = lasting
         .map(|kind| (kind.name, kind.description))
         .chain(sequences.map(|plan| (plan.name(), plan.description())))
@@ -250,9 +253,9 @@ fn run_chaos(args: RunArgs) -> Result<bool> {
     let settings = Settings {
         programs: namespace_programs(&args.binary)?,
         profile: args.profile,
-        rate_min: args.rate,
+        rate_min: if args.slow { 0.0 } else { args.rate },
         replies_min: 0,
-        checks_progress: true,
+        checks_progress: !args.slow,
         commit: git_commit(),
         keep_dir: args.keep,
         keep_all: args.keep_all,

@@ -5,8 +5,8 @@
 //! remaining jobs, compares the nodes' digests, and passes the history to the checker.
 //!
 //! The first step that returns an error ends the sequence. An error from a nemesis makes the run
-//! inconclusive, whereas a cluster that does not become ready after a step fails it. A violation
-//! takes precedence over an inconclusive result.
+//! inconclusive, whereas a cluster that does not become ready after a step fails it. So does a node
+//! that exits unasked. A violation takes precedence over an inconclusive result.
 
 use std::{
     fs,
@@ -130,6 +130,9 @@ pub fn run_scenario(
     }
     let duration = start.elapsed();
     run.finish(&mut failures);
+    // An exit comes first among the reasons, because it explains the others.
+    let exits = run.cluster.unexpected_exits().iter().cloned();
+    failures.violations.splice(..0, exits);
     let records = history::read_file(&history)?;
     let mut measurements = serde_json::Map::new();
     if !run.lasting.is_empty() {
@@ -311,7 +314,7 @@ impl ScenarioRun<'_> {
         let faults = plan
             .run(&mut self.cluster, seed, self.log)
             .map_err(StepError::Nemesis)?;
-        if let Some(last) = faults.last().filter(|_| plan != Plan::Random) {
+        if let Some(last) = faults.last().filter(|_| plan.is_sequence()) {
             self.lasting.push((plan.name(), last.from, last.to));
         }
         self.faults.extend(faults);

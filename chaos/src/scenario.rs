@@ -265,7 +265,9 @@ impl Scenario {
         let base = Setup {
             load_balanced: self.load_balanced,
             sharded: self.sharded,
-            faulty_disks: self.plan == Some(Plan::Random) && !self.sharded,
+            faulty_disks: self.plan == Some(Plan::Churn)
+                || (self.plan == Some(Plan::Random) && !self.sharded),
+            five_nodes: self.plan == Some(Plan::Churn),
             ..Setup::default()
         };
         kinds.fold(base, |setup, kind| setup.union(kind.setup))

@@ -13,7 +13,7 @@ use trellis_types::TubeName;
 
 use super::{
     Cluster, READY_TIMEOUT,
-    topology::{HOSTS_PER_GROUP, INITIAL_MEMBERS, initial_members, node_name, peer_address},
+    topology::{node_name, peer_address},
 };
 
 /// The timeout of a request that adds a group or changes the routing table.
@@ -42,7 +42,7 @@ impl Cluster {
     /// Returns a node of the current group's hosts that is not a member and so can join.
     pub fn free_host(&self) -> Option<usize> {
         let mut non_members = self.non_members().into_iter();
-        non_members.find(|node| node / HOSTS_PER_GROUP == self.current_group)
+        non_members.find(|node| self.group_size.group_of(*node) == self.current_group)
     }
 
     /// Makes `group` the current group.
@@ -119,8 +119,13 @@ impl Cluster {
         let moving = tube_name(MOVING_TUBE);
         let mut groups: Vec<_> = (0..count)
             .map(|group| GroupLayout {
-                nodes: initial_members(group).into_iter().map(node_name).collect(),
-                others: vec![node_name(group * HOSTS_PER_GROUP + INITIAL_MEMBERS)],
+                nodes: self
+                    .group_size
+                    .initial_members(group)
+                    .into_iter()
+                    .map(node_name)
+                    .collect(),
+                others: vec![node_name(self.group_size.spare_node(group))],
                 tubes: vec![moving.clone()],
             })
             .collect();

@@ -18,20 +18,21 @@ use super::{
     links::Links,
     setup::{LoopbackSetup, Programs, Setup},
     topology::{
-        BALANCER_HOST, HOSTS_PER_GROUP, INITIAL_MEMBERS, PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET,
-        host, initial_members, node_name, peer_address,
+        BALANCER_HOST, GroupSize, INITIAL_MEMBERS, PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET, host,
+        node_name, peer_address,
     },
     volume::Volume,
 };
 
 impl Cluster {
-    /// Creates network namespaces and the rest of the environment, starts three nodes per group,
+    /// Creates network namespaces and the rest of the environment, starts the nodes of each group,
     /// waits until they are ready, and joins the groups into one cluster.
     pub fn launch(programs: &Programs, setup: Setup) -> Result<Self> {
         let dir = TempDir::with_prefix("trellis-chaos-")?;
         let network = Network::create()?;
         let group_count = if setup.sharded { 2 } else { 1 };
-        let host_count = group_count * HOSTS_PER_GROUP;
+        let members = if setup.five_nodes { 5 } else { INITIAL_MEMBERS };
+        let host_count = group_count * GroupSize(members).hosts();
         for slot in 0..host_count {
             network.add_host(host(slot))?;
         }
@@ -44,7 +45,7 @@ impl Cluster {
         } else {
             None
         };
-        let mut cluster = Self::new(dir, group_count);
+        let mut cluster = Self::new(dir, group_count, members);
         cluster.network = Some(network);
         cluster.links = links;
         cluster.peer_hosts = (0..host_count).map(host).collect();
@@ -53,7 +54,7 @@ impl Cluster {
             cluster.prepare_node(node, programs, setup)?;
         }
         for node in cluster.all_members() {
-            cluster.nodes[node].start()?;
+            cluster.start(node)?;
         }
         if setup.load_balanced {
             cluster.network()?.add_host(BALANCER_HOST)?;
@@ -98,11 +99,12 @@ impl Cluster {
             variables = clock.env_variables();
             self.clocks.push(clock);
         }
-        if setup.faulty_disks {
+        if setup.short_sync_timeout {
             variables.push(("TRELLIS_SYNC_TIMEOUT_MS".to_owned(), "10000".to_owned()));
         }
         variables.extend(ApiConfig::variables(self.api_address(node), self.root_ip()));
-        let members = initial_members(node / HOSTS_PER_GROUP).into_iter();
+        let group = self.group_size.group_of(node);
+        let members = self.group_size.initial_members(group).into_iter();
         let members = members.map(|node| format!("{}={}", node_name(node), peer_address(node)));
         let launch = LaunchConfig {
             log: self.work_dir.path().join(format!("{name}.log")),
@@ -120,7 +122,7 @@ impl Cluster {
     /// directory, and waits until they serve clients. This needs no network namespaces, and so
     /// allows no network faults.
     pub(crate) fn launch_on_loopback(programs: &Programs, setup: &LoopbackSetup) -> Result<Self> {
-        let mut cluster = Self::new(TempDir::with_prefix("trellis-disks-")?, 1);
+        let mut cluster = Self::new(TempDir::with_prefix("trellis-disks-")?, 1, INITIAL_MEMBERS);
         let base_port = free_base_port()?;
         let mut launches = Vec::new();
         for node in 0..INITIAL_MEMBERS {

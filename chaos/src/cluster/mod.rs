@@ -1,8 +1,8 @@
 //! The cluster under test: server processes, and the networks, disks and clocks in which nemeses
 //! inject faults.
 //!
-//! Each node runs on its own *host*, which is a network namespace. A group has four hosts: three
-//! for its initial members and a spare one for a node that joins. Nodes are identified by their
+//! Each node runs on its own *host*, which is a network namespace. A group has a host for
+//! each initial member and a spare one for a node that joins. Nodes are identified by their
 //! index across all groups. [`Setup`] adds optional parts, such as proxies between the nodes.
 //!
 //! The disk scenarios need no network faults. Their cluster has three nodes on loopback, and no
@@ -15,6 +15,7 @@
 mod api;
 mod balancer;
 mod clock;
+mod exits;
 mod fake_clock;
 mod groups;
 mod launch;
@@ -27,6 +28,7 @@ mod volume;
 mod wait;
 
 use std::{
+    collections::BTreeMap,
     fs,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
@@ -43,9 +45,9 @@ use trellis_testkit::{
     recording::{NodeAddress, Recording},
 };
 
+pub(crate) use exits::{EXIT_DISK_FAILED, EXIT_INCOMPATIBLE};
 pub(crate) use groups::MOVING_TUBE;
 pub(crate) use links::LinkSettings;
-pub(crate) use processes::EXIT_DISK_FAILED;
 pub(crate) use setup::LoopbackSetup;
 pub use setup::{Programs, Setup};
 pub(crate) use topology::{INITIAL_MEMBERS, host, node_name, peer_address};
@@ -53,11 +55,10 @@ pub(crate) use wait::{poll_until, wait_until};
 
 use crate::result::FaultRecord;
 use balancer::Balancer;
+use exits::Exit;
 use fake_clock::FakeClock;
 use links::Links;
-use topology::{
-    BALANCER_HOST, HOSTS_PER_GROUP, PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET, initial_members,
-};
+use topology::{BALANCER_HOST, GroupSize, PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET};
 use volume::Volume;
 
 /// How long a group may take until all its members are ready.
@@ -80,6 +81,7 @@ pub struct Cluster {
     /// For each group, the nodes that are members and are expected to be ready when no fault is
     /// active.
     members: Vec<Vec<usize>>,
+    group_size: GroupSize,
     /// The group that nemeses currently act on.
     current_group: usize,
     frozen: Vec<usize>,
@@ -90,6 +92,9 @@ pub struct Cluster {
     affected: Vec<usize>,
     /// The last byte of the address on which each node listens for peers.
     peer_hosts: Vec<u8>,
+    /// The ways in which each node's current process may end. Its exit removes the entry.
+    allowed_exits: BTreeMap<usize, Vec<Exit>>,
+    unexpected_exits: Vec<String>,
 }
 
 impl Drop for Cluster {
@@ -103,7 +108,8 @@ impl Drop for Cluster {
 
 impl Cluster {
     /// Creates a cluster that has no nodes or environment yet.
-    fn new(work_dir: TempDir, group_count: usize) -> Self {
+    fn new(work_dir: TempDir, group_count: usize, members: usize) -> Self {
+        let group_size = GroupSize(members);
         Self {
             workload: None,
             nodes: Vec::new(),
@@ -114,12 +120,17 @@ impl Cluster {
             volumes: Vec::new(),
             disks: Vec::new(),
             work_dir,
-            members: (0..group_count).map(initial_members).collect(),
+            members: (0..group_count)
+                .map(|group| group_size.initial_members(group))
+                .collect(),
+            group_size,
             current_group: 0,
             frozen: Vec::new(),
             damaged: Vec::new(),
             affected: Vec::new(),
             peer_hosts: Vec::new(),
+            allowed_exits: BTreeMap::new(),
+            unexpected_exits: Vec::new(),
         }
     }
 
@@ -236,7 +247,7 @@ impl Cluster {
     /// Adds the node to the expected members of its group, or removes it. This does not change the
     /// Raft membership.
     pub fn set_member(&mut self, node: usize, is_member: bool) {
-        let members = &mut self.members[node / HOSTS_PER_GROUP];
+        let members = &mut self.members[self.group_size.group_of(node)];
         members.retain(|member| *member != node);
         if is_member {
             members.push(node);

@@ -8,15 +8,13 @@ use serde_json::Value;
 use trellis_checker::history::NodeEvent;
 use trellis_testkit::process::NodeProcess;
 
-use super::{Cluster, wait_until};
-
-/// The exit code of a node whose write or sync has failed.
-pub(crate) const EXIT_DISK_FAILED: i32 = 74;
+use super::{Cluster, Exit, wait_until};
 
 impl Cluster {
     /// Kills the node with SIGKILL, waits until its process has exited, and records that in the
     /// history.
     pub fn kill(&mut self, node: usize) -> Result<()> {
+        self.allow_exit_by(node, Signal::KILL);
         self.nodes[node].kill()?;
         self.frozen.retain(|frozen| *frozen != node);
         self.record_event(node, NodeEvent::Killed);
@@ -26,7 +24,12 @@ impl Cluster {
     /// Starts a stopped node and records that in the history. It does not wait for the node to
     /// become ready.
     pub fn start(&mut self, node: usize) -> Result<()> {
+        self.check_exit(node);
         self.nodes[node].start()?;
+        let allowed = self.allowed_exits.entry(node).or_default();
+        if self.damaged.contains(&node) {
+            allowed.extend(Exit::OF_DAMAGED_NODE);
+        }
         self.record_event(node, NodeEvent::Started);
         Ok(())
     }
@@ -86,8 +89,9 @@ impl Cluster {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Sends a signal to the node's process.
-    pub(crate) fn signal(&self, node: usize, signal: Signal) {
+    /// Sends a signal to the node's process, which may then end because of it.
+    pub(crate) fn signal(&mut self, node: usize, signal: Signal) {
+        self.allow_exit_by(node, signal);
         // The process may already have exited.
         let _ = self.nodes[node].signal(signal);
     }

@@ -28,6 +28,10 @@ pub struct Setup {
     pub faulty_disks: bool,
     /// The cluster has two groups, between which the tubes are divided.
     pub sharded: bool,
+    /// A group has five members instead of three.
+    pub five_nodes: bool,
+    /// A node exits if a sync takes 10 s.
+    pub short_sync_timeout: bool,
 }
 
 impl Setup {
@@ -40,6 +44,8 @@ impl Setup {
             small_volumes: self.small_volumes || other.small_volumes,
             faulty_disks: self.faulty_disks || other.faulty_disks,
             sharded: self.sharded || other.sharded,
+            five_nodes: self.five_nodes || other.five_nodes,
+            short_sync_timeout: self.short_sync_timeout || other.short_sync_timeout,
         }
     }
 }

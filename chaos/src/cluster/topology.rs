@@ -2,11 +2,8 @@
 
 use trellis_testkit::network::PEER_PORT;
 
-/// The number of members with which a group is bootstrapped.
+/// The number of members with which a group is bootstrapped, unless a scenario needs five.
 pub(crate) const INITIAL_MEMBERS: usize = 3;
-
-/// One host for each initial member, and one for a node that joins later.
-pub(super) const HOSTS_PER_GROUP: usize = INITIAL_MEMBERS + 1;
 
 /// The last byte of the load balancer's IP address.
 pub(super) const BALANCER_HOST: u8 = 200;
@@ -32,8 +29,26 @@ pub(crate) fn host(node: usize) -> u8 {
     u8::try_from(node + 1).unwrap_or(u8::MAX)
 }
 
-/// Returns the nodes with which a group is bootstrapped.
-pub(super) fn initial_members(group: usize) -> Vec<usize> {
-    let first = group * HOSTS_PER_GROUP;
-    (first..first + INITIAL_MEMBERS).collect()
+/// The number of initial members of each group.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GroupSize(pub(super) usize);
+
+impl GroupSize {
+    /// A group has a host for each initial member, and one for a node that joins later.
+    pub(super) fn hosts(self) -> usize {
+        self.0 + 1
+    }
+
+    pub(super) fn group_of(self, node: usize) -> usize {
+        node / self.hosts()
+    }
+
+    /// Returns the nodes with which a group is bootstrapped.
+    pub(super) fn initial_members(self, group: usize) -> Vec<usize> {
+        (group * self.hosts()..self.spare_node(group)).collect()
+    }
+
+    pub(super) fn spare_node(self, group: usize) -> usize {
+        group * self.hosts() + self.0
+    }
 }

@@ -71,6 +71,7 @@ impl Nemesis for FullDisk {
     fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
         let node = cluster.leader_or_any(random)?;
         self.node = Some(node);
+        cluster.allow_exit(node, EXIT_DISK_FAILED);
         let mut code = None;
         // Compaction can free some space, so keep filling the volume until the node exits.
         wait_until(Duration::from_secs(40), "the node exits", || {

@@ -24,6 +24,7 @@ impl Nemesis for SyncFailure {
     fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
         let node = cluster.leader_or_any(random)?;
         self.node = Some(node);
+        cluster.allow_exit(node, EXIT_DISK_FAILED);
         cluster
             .disk(node)?
             .send("on sync fail EIO path=*log/* times=1")?;
@@ -64,6 +65,7 @@ impl Nemesis for SyncHang {
     fn inject(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<InjectedFault> {
         let leader = cluster.wait_for_leader()?;
         self.node = Some(leader);
+        cluster.allow_exit(leader, EXIT_DISK_FAILED);
         cluster.disk(leader)?.send("on sync hang 60 path=*log/*")?;
         let next = cluster.wait_for_new_leader(leader)?;
         let observation = format!(

@@ -14,11 +14,7 @@ use trellis_checker::history::NodeEvent;
 use trellis_store::tamper::inject_torn_write;
 
 use super::{InjectedFault, Nemesis};
-use crate::cluster::{Cluster, node_name};
-
-/// The exit code of a node that must not use its data directory, for example because it is stale or
-/// belongs to a removed member.
-pub(super) const EXIT_INCOMPATIBLE: i32 = 76;
+use crate::cluster::{Cluster, EXIT_INCOMPATIBLE, node_name};
 
 /// How long a node may take to learn from its peers that it must not participate, and to exit.
 pub(super) const REJECTION_TIMEOUT: Duration = Duration::from_secs(40);
@@ -54,6 +50,7 @@ fn copy_dir(from: &Path, to: &Path) -> Result<()> {
 
 /// Waits until the node exits, and verifies that its exit code is [`EXIT_INCOMPATIBLE`].
 pub(super) fn wait_for_rejection(cluster: &mut Cluster, node: usize) -> Result<()> {
+    cluster.allow_exit(node, EXIT_INCOMPATIBLE);
     cluster.node(node).wait_for_exit(REJECTION_TIMEOUT)?;
     cluster.record_event(node, NodeEvent::Killed);
     let code = cluster.node(node).exit_code();

@@ -39,6 +39,12 @@ impl Impairment {
         Ok(Self::Disk(node))
     }
 
+    /// Blocks each sync until the repair, for up to two minutes.
+    pub(super) fn hang_syncs(cluster: &Cluster, node: usize) -> Result<Self> {
+        cluster.disk(node)?.send("on sync hang 120")?;
+        Ok(Self::Disk(node))
+    }
+
     pub(super) fn limit_link(
         cluster: &Cluster,
         node: usize,

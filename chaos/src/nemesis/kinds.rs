@@ -50,6 +50,8 @@ const DEFAULT_SETUP: Setup = Setup {
     small_volumes: false,
     faulty_disks: false,
     sharded: false,
+    five_nodes: false,
+    short_sync_timeout: false,
 };
 
 impl NemesisKind {
@@ -122,6 +124,7 @@ impl NemesisKind {
 
     const fn faulty_disks(mut self) -> Self {
         self.setup.faulty_disks = true;
+        self.setup.short_sync_timeout = true;
         self
     }
 

@@ -10,7 +10,9 @@ use rand::rngs::StdRng;
 use trellis_checker::history::FaultStage;
 
 use super::{InjectedFault, Nemesis, files::wait_for_rejection};
-use crate::cluster::{Cluster, READY_TIMEOUT, node_name, peer_address, wait_until};
+use crate::cluster::{
+    Cluster, EXIT_INCOMPATIBLE, READY_TIMEOUT, node_name, peer_address, wait_until,
+};
 
 /// How long a membership change may take while a node is down.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,6 +44,7 @@ pub(super) fn configure_to_join(cluster: &mut Cluster, node: usize) {
 /// Removes a member by name, retrying until the cluster accepts or [`CHANGE_TIMEOUT`] has passed.
 pub(super) fn remove_member(cluster: &mut Cluster, node: usize, force: bool) -> Result<()> {
     let path = format!("/v1/members/{}?force={force}", node_name(node));
+    cluster.allow_exit(node, EXIT_INCOMPATIBLE);
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {
         let (leader, _) = wait_until(CHANGE_TIMEOUT, "there is a leader", || {
@@ -151,6 +154,7 @@ impl Nemesis for RemoveMember {
             .into_iter()
             .find(|node| *node != victim && *node != leader)
             .context("no third node")?;
+        cluster.allow_exit(victim, EXIT_INCOMPATIBLE);
         // Otherwise the removal could still be waiting for the drain when the leader is killed.
         cluster.admin_request(victim, "POST", "/v1/drain?wait=5", "{}", CHANGE_TIMEOUT)?;
         wait_until(CHANGE_TIMEOUT, "the node is drained", || {

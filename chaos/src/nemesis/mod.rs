@@ -4,6 +4,7 @@
 //! return an error otherwise. Without that check, a run could pass although nothing had failed.
 
 mod bit_flips;
+mod churn;
 mod clocks;
 mod disk_space;
 mod disks;

@@ -12,7 +12,7 @@ use super::{InjectedFault, Nemesis, OneShotNemesis};
 use crate::cluster::{Cluster, READY_TIMEOUT, host, node_name, wait_until};
 
 /// How long a graceful shutdown may take: the node's own drain timeout, plus a margin.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(40);
+pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// How long host names lead to the former addresses of their nodes. It outlasts the 5 s for which a
 /// node that has moved waits at startup.
@@ -20,7 +20,7 @@ const STALE_NAMES_TIME: Duration = Duration::from_secs(10);
 
 /// Stops the node with SIGTERM, verifies that it exits with code 0, and starts it again.
 fn restart(cluster: &mut Cluster, node: usize) -> Result<()> {
-    cluster.node(node).signal(Signal::TERM)?;
+    cluster.signal(node, Signal::TERM);
     cluster.node(node).wait_for_exit(SHUTDOWN_TIMEOUT)?;
     let code = cluster.node(node).exit_code();
     cluster.record_event(node, NodeEvent::Killed);

@@ -12,7 +12,7 @@ use trellis_checker::{
     workload::schedule::{Fault, SCHEDULE, Schedule, Step},
 };
 
-use super::{PACED_WRITERS, schedule_steps::GroupFaults};
+use super::{PACED_WRITERS, churn, schedule_steps::GroupFaults};
 use crate::{cluster::Cluster, figures::LASTING_TIME, result::FaultRecord};
 
 /// The time after which a random schedule stops starting new faults.
@@ -28,18 +28,20 @@ const SEQUENCE_GAP: Duration = Duration::from_secs(1);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The faults to run: a random schedule, or a fixed *sequence* of two faults. For a sequence, the
-/// run also measures write pauses and latency during the second fault.
+/// The faults to run: a random schedule, random rounds, or a fixed *sequence* of two faults. For a
+/// sequence, the run also measures write pauses and latency during the second fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plan {
     Random,
+    Churn,
     FollowerThenLeader,
     LeaderThenSuccessor,
 }
 
 impl Plan {
-    pub const ALL: [Self; 3] = [
+    pub const ALL: [Self; 4] = [
         Self::Random,
+        Self::Churn,
         Self::FollowerThenLeader,
         Self::LeaderThenSuccessor,
     ];
@@ -48,6 +50,7 @@ impl Plan {
     pub fn name(self) -> &'static str {
         match self {
             Self::Random => "overlap",
+            Self::Churn => "churn",
             Self::FollowerThenLeader => "follower-then-leader",
             Self::LeaderThenSuccessor => "leader-then-successor",
         }
@@ -56,6 +59,7 @@ impl Plan {
     pub fn description(self) -> &'static str {
         match self {
             Self::Random => "a random schedule of overlapping faults and operations",
+            Self::Churn => "random faults of one or two of five nodes, in close succession",
             Self::FollowerThenLeader => {
                 "a slow follower recovers, and then the link of the leader drops large packets"
             }
@@ -65,8 +69,15 @@ impl Plan {
         }
     }
 
-    /// Injects this plan's faults into every Raft group. Returns their records, ordered by group
-    /// and then by end time.
+    pub fn is_sequence(self) -> bool {
+        match self {
+            Self::Random | Self::Churn => false,
+            Self::FollowerThenLeader | Self::LeaderThenSuccessor => true,
+        }
+    }
+
+    /// Injects this plan's faults into every Raft group, or only into the first for
+    /// [`Self::Churn`]. Returns their records, ordered by group and then by end time.
     pub(crate) fn run(
         self,
         cluster: &mut Cluster,
@@ -77,6 +88,19 @@ impl Plan {
         for group in 0..cluster.group_count() {
             cluster.select_group(group);
             let group_seed = seed.wrapping_add((group as u64) << 32);
+            let source = match self {
+                Self::Random => {
+                    Source::Random(Box::new(Schedule::new(group_seed, cluster.members().len())))
+                }
+                Self::Churn => {
+                    record_schedule(cluster, FaultStage::Begin);
+                    let records = churn::run(cluster, seed, log);
+                    record_schedule(cluster, FaultStage::End);
+                    return records;
+                }
+                Self::FollowerThenLeader => Source::FirstFault { on_leader: false },
+                Self::LeaderThenSuccessor => Source::FirstFault { on_leader: true },
+            };
             let faults = GroupFaults::new();
             // Only a random schedule adds a writer on each node. The other plans measure write
             // latency, and the additional puts would distort their results.
@@ -84,19 +108,13 @@ impl Plan {
                 faults.start_pinned_writers(cluster, group)?;
             }
             groups.push(GroupRun {
-                source: match self {
-                    Self::Random => {
-                        Source::Random(Box::new(Schedule::new(group_seed, cluster.members().len())))
-                    }
-                    Self::FollowerThenLeader => Source::FirstFault { on_leader: false },
-                    Self::LeaderThenSuccessor => Source::FirstFault { on_leader: true },
-                },
+                source,
                 faults,
                 steps: VecDeque::new(),
                 resumes_at: Instant::now() + SEQUENCE_GAP,
             });
         }
-        if self != Self::Random {
+        if self.is_sequence() {
             let workload = cluster.workload_mut().context("no workload is attached")?;
             workload.start_paced_writers(
                 PACED_WRITERS,

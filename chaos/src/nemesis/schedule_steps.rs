@@ -24,7 +24,7 @@ use super::{
     members::{configure_to_join, remove_member},
 };
 use crate::{
-    cluster::{Cluster, node_name},
+    cluster::{Cluster, EXIT_INCOMPATIBLE, node_name},
     result::FaultRecord,
 };
 
@@ -236,6 +236,7 @@ impl GroupFaults {
         let spare = cluster.free_host().context("no host is free")?;
         let label = format!("{operation:?}");
         if operation == Operation::RemoveNode {
+            cluster.allow_exit(spare, EXIT_INCOMPATIBLE);
             self.removal = Some(record_start(cluster, REMOVAL, &label, &[spare]));
         } else {
             // A fault record must name a host to identify its group. Use the spare host, because
@@ -322,7 +323,12 @@ impl GroupFaults {
         Ok(())
     }
 
-    fn record_end(&mut self, cluster: &Cluster, mut record: FaultRecord, took_effect: bool) {
+    pub(super) fn record_end(
+        &mut self,
+        cluster: &Cluster,
+        mut record: FaultRecord,
+        took_effect: bool,
+    ) {
         record.to = now(cluster);
         cluster.record_fault(&record, record.to, FaultStage::End);
         self.ended.extend(took_effect.then_some(record));
@@ -333,7 +339,12 @@ fn now(cluster: &Cluster) -> Nanos {
     cluster.workload().map_or(0, Recording::now)
 }
 
-fn record_start(cluster: &Cluster, number: u32, kind: &str, nodes: &[usize]) -> FaultRecord {
+pub(super) fn record_start(
+    cluster: &Cluster,
+    number: u32,
+    kind: &str,
+    nodes: &[usize],
+) -> FaultRecord {
     let record = FaultRecord {
         fault: number,
         kind: kind.to_owned(),

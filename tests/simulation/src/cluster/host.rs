@@ -4,19 +4,22 @@ use std::{
     cell::{Cell, RefCell},
     net::SocketAddr,
     sync::{
-        Arc, OnceLock,
+        Arc, Once, OnceLock,
         atomic::{AtomicI64, Ordering},
     },
     time::Duration,
 };
 
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::{
     runtime::{Builder, Runtime},
     time::Instant,
 };
 use trellis_beanstalk::{FrontendSettings, serve_streams};
-use trellis_cluster::{DiskThreshold, MemberSettings, Seed, Status, testing::MemoryIdentity};
+use trellis_cluster::{
+    DiskThreshold, FatalError, MemberSettings, Seed, Status, testing::MemoryIdentity,
+};
 use trellis_consensus::{
     ConsensusSettings,
     testing::{MemoryLog, MemoryState},
@@ -34,7 +37,7 @@ use trellis_types::NodeId;
 use super::{
     disk::SimDisk,
     duplication::DuplicatingTransport,
-    net::{HostId, Net, Port, frontend_stream},
+    net::{CLIENT_HOST, HostId, Net, Port, frontend_stream},
     peer_network::SimNetwork,
 };
 
@@ -154,6 +157,25 @@ pub(super) fn install_fail_stop_hook(net: &Net) {
         net.mute(host);
         FAIL_STOPS.with_borrow_mut(|fail_stops| fail_stops.push((host, reason.to_owned())));
     });
+}
+
+/// Treats a panic as a fail-stop, because it ends a real node's process. Tokio would only end the
+/// task.
+pub(super) fn install_panic_hook() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| {
+            let fail_stop = (CURRENT_HOST.get(), info.to_string());
+            FAIL_STOPS.with_borrow_mut(|fail_stops| fail_stops.push(fail_stop));
+            print(info);
+        }));
+    });
+}
+
+/// Attributes the following fail-stops to the clients, until a host runs.
+pub(super) fn enter_clients() {
+    CURRENT_HOST.set(CLIENT_HOST);
 }
 
 /// Returns the fail-stops since the last call.
@@ -313,6 +335,11 @@ impl Host {
     pub(super) fn boot_error(&self) -> Option<String> {
         let boot_result = self.process.as_ref()?.boot_result.lock();
         Some(boot_result.as_ref()?.as_ref().err()?.to_string())
+    }
+
+    /// Returns the error with which a real process would exit now, if there is one.
+    pub(super) fn stop_reason(&self) -> Option<FatalError> {
+        self.with_node(|node| node.cluster().stopped().now_or_never())?
     }
 
     /// Returns the node's status, or `None` unless it has booted.

@@ -83,7 +83,7 @@ impl Nemesis {
             if self.extra_host == Some(index) || world.hosts[index].copy_of.is_some() {
                 continue;
             }
-            world.may_stop.remove(&world.hosts[index].id);
+            world.forbid_stop(index);
             world.start(index);
         }
     }

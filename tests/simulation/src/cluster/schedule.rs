@@ -20,7 +20,7 @@ use super::{
         Direction::{self, In, Out},
         LinkQuality,
     },
-    world::World,
+    world::{StopCause, World},
 };
 
 const EXTRA_NODE: &str = "guest";
@@ -187,8 +187,9 @@ impl Runner<'_> {
                 self.injected.extra_host = Some(host);
             }
             Operation::RemoveNode => {
-                let extra_id = self.injected.extra_host.map(|host| world.hosts[host].id);
-                world.may_stop.extend(extra_id);
+                if let Some(host) = self.injected.extra_host {
+                    world.allow_stop(host, StopCause::Removal);
+                }
                 world.hosts[via].spawn(|node| async move {
                     drop(node.cluster().remove_member(EXTRA_NODE, true).await);
                 });

@@ -49,8 +49,8 @@ pub(super) struct World {
     /// Descriptions of the violations that were found outside the checker, such as an unexpected
     /// stop of a node.
     pub(super) violations: Vec<String>,
-    /// The hosts whose processes may stop by themselves because of an injected fault.
-    pub(super) may_stop: BTreeSet<HostId>,
+    /// The injected faults because of which a host's process may stop by itself.
+    stop_causes: BTreeSet<(HostId, StopCause)>,
     /// The hosts that rejoin with an empty disk when they find that they were removed.
     pub(super) may_be_removed: BTreeSet<HostId>,
     pub(super) random: StdRng,
@@ -60,7 +60,18 @@ pub(super) struct World {
     node_lease: Duration,
 }
 
-/// A fail-stop whose reason contains one of these is a violation, even on a host that may stop.
+/// An injected fault that excuses one kind of stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum StopCause {
+    /// Excuses a fail-stop.
+    FailedDisk,
+    /// Excuses that the node's peers reject it. Its disk is stale, or a copy of another.
+    ForeignDisk,
+    /// Excuses that the node stops because it was removed.
+    Removal,
+}
+
+/// A fail-stop whose reason contains one of these is a violation, even if the disk has failed.
 const FORBIDDEN_STOP_REASONS: [&str; 2] = ["panic", "internal error"];
 
 impl World {
@@ -78,13 +89,14 @@ impl World {
         let client_clock_start = client_runtime.block_on(async { Instant::now() });
         net.power_on(CLIENT_HOST, CLIENT_HOST_NAME);
         host::install_fail_stop_hook(&net);
+        host::install_panic_hook();
         let mut world = Self {
             net,
             hosts: Vec::new(),
             clients,
             now: 0,
             violations: Vec::new(),
-            may_stop: BTreeSet::new(),
+            stop_causes: BTreeSet::new(),
             may_be_removed: BTreeSet::new(),
             random: StdRng::seed_from_u64(seed ^ 0x776f_726c_6400),
             client_runtime,
@@ -140,8 +152,22 @@ impl World {
         let (dir, name) = (original.dir.copy(), original.name.clone());
         self.hosts[index].dir = dir;
         self.hosts[index].copy_of = Some(name);
-        self.may_stop.insert(self.hosts[index].id);
+        self.allow_stop(index, StopCause::ForeignDisk);
         index
+    }
+
+    pub(super) fn allow_stop(&mut self, index: usize, cause: StopCause) {
+        self.stop_causes.insert((self.hosts[index].id, cause));
+    }
+
+    /// Makes any further stop of the host's process a violation.
+    pub(super) fn forbid_stop(&mut self, index: usize) {
+        let id = self.hosts[index].id;
+        self.stop_causes.retain(|(host, _)| *host != id);
+    }
+
+    fn may_stop(&self, index: usize, cause: StopCause) -> bool {
+        self.stop_causes.contains(&(self.hosts[index].id, cause))
     }
 
     fn new_node_id(&mut self) -> u64 {
@@ -173,6 +199,7 @@ impl World {
     /// Kills the host's process, if it has one. Of its unsynced appends, only the first
     /// `kept_appends` survive.
     pub(super) fn kill(&mut self, host: usize, stays_powered: bool, kept_appends: usize) {
+        self.check_stop(host);
         let net = self.net.clone();
         let host = &mut self.hosts[host];
         if host.process.is_none() {
@@ -181,6 +208,25 @@ impl World {
         host.kill(&net, stays_powered, kept_appends);
         let name = host.name.clone();
         self.record_node_event(&name, NodeEvent::Killed);
+    }
+
+    /// Records a violation if the host's process has failed to boot, or has stopped for a reason
+    /// that no fault explains. Every process passes this check when it is killed.
+    fn check_stop(&mut self, index: usize) {
+        let host = &self.hosts[index];
+        if let Some(error) = host.boot_error() {
+            let message = format!("{} does not start: {error}", host.name);
+            self.violations.push(message);
+        } else if let Some(reason) = host.stop_reason() {
+            let may_be_removed =
+                self.may_be_removed.contains(&host.id) || self.may_stop(index, StopCause::Removal);
+            let is_expected = self.may_stop(index, StopCause::ForeignDisk)
+                || (may_be_removed && reason.is_removal());
+            if !is_expected {
+                let message = format!("{} stops: {reason}", host.name);
+                self.violations.push(message);
+            }
+        }
     }
 
     fn record_node_event(&self, node: &str, event: NodeEvent) {
@@ -194,7 +240,7 @@ impl World {
     /// Makes all further syncs of the host's log fail, and allows its process to stop.
     pub(super) fn fail_disk(&mut self, index: usize) {
         self.hosts[index].dir.log.fail_syncs();
-        self.may_stop.insert(self.hosts[index].id);
+        self.allow_stop(index, StopCause::FailedDisk);
         let name = self.hosts[index].name.clone();
         self.record_node_event(&name, NodeEvent::DiskFailed);
     }
@@ -244,9 +290,11 @@ impl World {
             self.hosts[index].step(self.now);
             self.kill_fail_stopped();
         }
+        host::enter_clients();
         let until = self.client_clock_start + Duration::from_millis(self.now);
         self.client_runtime
             .block_on(async { tokio::time::sleep_until(until).await });
+        self.kill_fail_stopped();
         if self.now.is_multiple_of(WINDOW_INTERVAL_MS) {
             // Write the pending windows, then hold back new ones until the next interval.
             for host in &self.hosts {
@@ -284,7 +332,7 @@ impl World {
                 self.violations.push(format!("a client stopped: {reason}"));
                 continue;
             };
-            let expected = self.may_stop.contains(&host_id);
+            let expected = self.may_stop(index, StopCause::FailedDisk);
             if !expected
                 || FORBIDDEN_STOP_REASONS
                     .iter()
@@ -303,9 +351,7 @@ impl World {
     fn sample_nodes(&mut self) {
         for index in 0..self.hosts.len() {
             let host = &self.hosts[index];
-            if let Some(error) = host.boot_error() {
-                let message = format!("{} does not start: {error}", host.name);
-                self.violations.push(message);
+            if host.boot_error().is_some() {
                 self.kill(index, true, 0);
                 continue;
             }
@@ -333,14 +379,8 @@ impl World {
                 );
                 self.violations.push(message);
             }
-            if status.stage == "stopped" {
-                let reason = status.waits_for.unwrap_or_default();
-                let rejoins =
-                    self.may_be_removed.contains(&host.id) && reason.contains("was removed");
-                if !rejoins && !self.may_stop.contains(&host.id) {
-                    self.violations
-                        .push(format!("{} stops: {reason}", status.name));
-                }
+            if let Some(reason) = host.stop_reason() {
+                let rejoins = self.may_be_removed.contains(&host.id) && reason.is_removal();
                 self.kill(index, true, 0);
                 if rejoins {
                     self.wipe(index);

@@ -13,7 +13,7 @@ use super::{
         active_fault::{ActiveFault, Undo},
         fault::Fault,
         host::DataDir,
-        world::World,
+        world::{StopCause, World},
     },
     Nemesis,
 };
@@ -171,7 +171,7 @@ impl Nemesis {
             active.fault == Fault::StaleDisk && active.hosts.contains(&index)
         };
         if !self.active_faults.iter().any(is_stale_disk) {
-            world.may_stop.remove(&world.hosts[index].id);
+            world.forbid_stop(index);
         }
     }
 
@@ -198,7 +198,7 @@ impl Nemesis {
 pub(super) fn restart_with_stale_disk(world: &mut World, index: usize, stale_disk: DataDir) {
     world.kill(index, false, 0);
     world.hosts[index].dir = stale_disk;
-    world.may_stop.insert(world.hosts[index].id);
+    world.allow_stop(index, StopCause::ForeignDisk);
     world.start(index);
 }
 

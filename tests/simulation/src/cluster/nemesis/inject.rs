@@ -8,7 +8,7 @@ use crate::cluster::{
     active_fault::Undo,
     fault::Fault,
     net::{CLIENT_HOST, LinkQuality},
-    world::World,
+    world::{StopCause, World},
 };
 
 /// How long a duplicate node has to detect that it is one. No new fault starts during this time.
@@ -265,7 +265,7 @@ impl Nemesis {
                 let Some(extra_host) = self.extra_host else {
                     return;
                 };
-                world.may_stop.insert(world.hosts[extra_host].id);
+                world.allow_stop(extra_host, StopCause::Removal);
                 world.hosts[victim].spawn(|node| async move {
                     drop(node.cluster().remove_member("guest", true).await);
                 });

@@ -1,0 +1,165 @@
+//! Tells the exits that a run has caused from those that it has not.
+//!
+//! Every process must keep running until the run sends it a signal that ends it, or injects a fault
+//! that must end it with a certain exit code.
+
+use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus, time::Duration};
+
+use rustix::process::Signal;
+
+use super::{Cluster, node_name};
+
+/// The exit code of a node that has found damage in its data directory.
+const EXIT_DAMAGED: i32 = 65;
+
+/// The exit code of a node whose write or sync has failed.
+pub(crate) const EXIT_DISK_FAILED: i32 = 74;
+
+/// The exit code of a node that must be restarted to be rebuilt.
+const EXIT_REBUILDING: i32 = 75;
+
+/// The exit code of a node whose data directory does not fit its cluster, because it is stale or
+/// belongs to a removed member.
+pub(crate) const EXIT_INCOMPATIBLE: i32 = 76;
+
+/// How much of its log the description of an exit includes.
+const LOG_LINES: usize = 20;
+
+/// A way in which a process can end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Exit {
+    Code(i32),
+    Signal(Signal),
+}
+
+impl Exit {
+    pub(super) const OF_DAMAGED_NODE: [Self; 3] = [
+        Self::Code(EXIT_DAMAGED),
+        Self::Code(EXIT_DISK_FAILED),
+        Self::Code(EXIT_REBUILDING),
+    ];
+
+    fn matches(self, status: ExitStatus) -> bool {
+        match self {
+            Self::Code(code) => status.code() == Some(code),
+            Self::Signal(signal) => status.signal() == Some(signal.as_raw()),
+        }
+    }
+}
+
+impl Cluster {
+    /// Allows the node's current process to exit with `code`, as the reaction to a fault.
+    pub(crate) fn allow_exit(&mut self, node: usize, code: i32) {
+        self.allow(node, Exit::Code(code));
+    }
+
+    /// Allows the exits that `signal` causes. Call this before sending it.
+    pub(super) fn allow_exit_by(&mut self, node: usize, signal: Signal) {
+        // The signal does not excuse an earlier exit.
+        self.check_exit(node);
+        // Until the node has installed its handlers, SIGTERM ends it as SIGKILL does.
+        self.allow(node, Exit::Signal(signal));
+        if signal == Signal::TERM {
+            self.allow(node, Exit::Code(0));
+        }
+    }
+
+    fn allow(&mut self, node: usize, exit: Exit) {
+        if let Some(allowed) = self.allowed_exits.get_mut(&node) {
+            allowed.push(exit);
+        }
+    }
+
+    /// Describes each exit so far that the run has not caused, with its status and last log lines.
+    pub fn unexpected_exits(&mut self) -> &[String] {
+        for node in 0..self.nodes.len() {
+            self.check_exit(node);
+        }
+        &self.unexpected_exits
+    }
+
+    /// Judges the exit of the node's process, unless it still runs or has been judged.
+    pub(super) fn check_exit(&mut self, node: usize) {
+        let process = &mut self.nodes[node];
+        if process.is_alive() {
+            return;
+        }
+        if let Some(allowed) = self.allowed_exits.remove(&node)
+            && let Ok(status) = process.wait_for_exit(Duration::ZERO)
+            && !allowed.iter().any(|exit| exit.matches(status))
+        {
+            self.unexpected_exits.push(format!(
+                "{} exited unasked ({status}); its log ends with:\n{}",
+                node_name(node),
+                process.log_tail(LOG_LINES)
+            ));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, net::Ipv4Addr, path::Path};
+
+    use tempfile::TempDir;
+    use trellis_testkit::process::{LaunchConfig, NodeProcess};
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Returns a cluster whose only node is a shell script.
+    fn started(script: &str) -> Cluster {
+        let mut cluster = Cluster::new(TempDir::new().unwrap(), 1, 1);
+        let path = cluster.work_dir().join("script");
+        fs::write(&path, script).unwrap();
+        let data_dir = cluster.work_dir().join("data");
+        let launch = LaunchConfig {
+            wrapper: vec!["sh".to_owned()],
+            ..LaunchConfig::at(
+                Ipv4Addr::LOCALHOST,
+                1,
+                Path::new(&path),
+                node_name(0),
+                data_dir,
+            )
+        };
+        cluster.nodes.push(NodeProcess::new(launch));
+        cluster.start(0).unwrap();
+        cluster
+    }
+
+    #[test]
+    fn neither_a_later_signal_nor_a_restart_hides_an_exit() {
+        let mut cluster = started("echo last words >&2; exit 0");
+        cluster.wait_for_exit(0, TIMEOUT).unwrap();
+        cluster.signal(0, Signal::TERM);
+        cluster.start(0).unwrap();
+        let report = &cluster.unexpected_exits()[0];
+        assert!(report.contains("exit status: 0"), "{report}");
+        assert!(report.ends_with("last words"), "{report}");
+    }
+
+    #[test]
+    fn a_fault_excuses_only_its_own_exit_code_and_only_once() {
+        for (code, expected) in [(EXIT_DISK_FAILED, 0), (70, 1)] {
+            let mut cluster = started(&format!("exit {code}"));
+            cluster.allow_exit(0, EXIT_DISK_FAILED);
+            cluster.wait_for_exit(0, TIMEOUT).unwrap();
+            assert_eq!(cluster.unexpected_exits().len(), expected, "{code}");
+            cluster.start(0).unwrap();
+            cluster.wait_for_exit(0, TIMEOUT).unwrap();
+            assert_eq!(cluster.unexpected_exits().len(), expected + 1, "{code}");
+        }
+    }
+
+    #[test]
+    fn only_the_signals_of_the_run_are_expected() {
+        let mut cluster = started("exec sleep 600");
+        cluster.kill(0).unwrap();
+        assert_eq!(cluster.unexpected_exits(), [] as [String; 0]);
+        cluster.start(0).unwrap();
+        cluster.node(0).kill().unwrap();
+        assert!(cluster.unexpected_exits()[0].contains("SIGKILL"));
+    }
+}
