@@ -331,7 +331,7 @@ impl ClusterContext {
             from: self.id().0,
             name: self.name().to_owned(),
             cluster: self.cluster().map(encode_cluster_id),
-            membership_index: membership.position.map(|position| position.index),
+            membership_index: listing_index(&membership, self.id()),
             address: if advertises {
                 self.address.clone()
             } else {
@@ -490,6 +490,18 @@ impl ClusterContext {
         }
         Ok(())
     }
+}
+
+/// Returns the log index of `membership` if it lists `node`. A peer reports the node as removed if
+/// it has committed a later membership that does not.
+///
+/// An earlier index would prove nothing. If the node was added at index 80 and has received the log
+/// up to 10, a lagging peer's membership at 50 is later than its own, and does not list it either.
+fn listing_index(membership: &Membership, node: NodeId) -> Option<u64> {
+    if !membership.members.contains_key(&node) {
+        return None;
+    }
+    membership.position.map(|position| position.index)
 }
 
 #[cfg(test)]
