@@ -32,7 +32,7 @@ def catching_up(truth: Truth, node: Node, peer: Node) -> None:
 
 
 def drained(truth: Truth, node: Node, _peer: Node) -> None:
-    node.cli("drain")
+    node.cli("drain", "--now")
     wait_until(f"{node.name} is drained", lambda: node.status()["draining"] and not node.put(1))
     truth.draining.add(node)
 

@@ -64,7 +64,7 @@ pub(crate) fn on_stop_signals(
 }
 
 /// Listens for SIGHUP, unless that would undo `nohup`.
-fn listen_for_hang_up() -> io::Result<Option<Signal>> {
+pub fn listen_for_hang_up() -> io::Result<Option<Signal>> {
     if ignores_sighup() {
         return Ok(None);
     }
@@ -83,7 +83,7 @@ fn ignores_sighup() -> bool {
 }
 
 /// Waits for the signal, or forever if there is none.
-async fn receive(signal: Option<&mut Signal>) {
+pub async fn receive(signal: Option<&mut Signal>) {
     match signal {
         Some(signal) => drop(signal.recv().await),
         None => pending().await,

@@ -80,4 +80,8 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// Stops delivering jobs, and disconnects each client when it has finished its reserved jobs.
     /// Resolves when all are gone, or after `timeout`.
     fn drain_clients(&self, timeout: Duration) -> BoxFuture<'_, ()>;
+
+    /// Undoes [`Self::drain_clients`], which must not be running: accepts clients and delivers jobs
+    /// again.
+    fn resume_clients(&self);
 }

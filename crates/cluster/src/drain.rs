@@ -7,12 +7,15 @@
 //! jobs. Another voter may fail meanwhile, so the node checks again before it completes the drain.
 //!
 //! The node does not wait if that cannot help: when the cluster has fewer than three voters, all
-//! responding voters are draining too, or this node is not part of a working majority. One timeout
-//! bounds all the waiting.
+//! responding voters are draining too, or this node is not part of a working majority. If the node is
+//! still needed when its time is up, the drain fails, and the node serves clients again.
 
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::{
+    FutureExt as _,
+    future::{join, join_all, try_join},
+};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use trellis_api::{assessment::Assessment, phrases::DRAIN_IS_WAITING};
@@ -32,34 +35,84 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a request of the leader checks whether the drain is complete.
 const DRAINED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// How long a node that has begun to disconnect its clients may be needed before its drain fails,
+/// even if the time is up. The assessment is unknown for a moment after a transfer of leadership.
+const RECHECK_TIME: Duration = Duration::from_secs(5);
+
+/// How long a graceful drain waits. Both times count from its start.
+#[derive(Clone, Copy, Debug)]
+pub struct DrainLimits {
+    /// The drain fails if the cluster needs the node after this time.
+    pub majority: Duration,
+    /// The drain disconnects the clients that still have jobs after this time.
+    pub jobs: Duration,
+}
+
 impl ClusterHandle {
-    /// Waits up to `limit` in total until the cluster no longer needs this node and its clients
-    /// have finished their jobs, and then calls [`Self::drain`]. A second call returns at once.
-    pub async fn drain_gracefully(&self, limit: Duration) {
-        let context = &self.0;
-        if !context.drain_progress.lock().try_start() {
+    /// Starts a graceful drain in the background, unless one is running or complete. The status
+    /// shows its steps, of which the last is [`DRAINED`] or starts with [`DRAIN_FAILED`].
+    pub fn start_drain(&self, limits: DrainLimits) {
+        if !self.0.drain_progress.lock().try_start() {
             return;
         }
+        self.0.draining.send_replace(true);
+        let handle = self.clone();
+        tokio::spawn(async move {
+            match handle.prepare_to_stop(limits).await {
+                Ok(()) => handle.complete_drain().await,
+                Err(reason) => handle.cancel_drain(&reason),
+            }
+        });
+    }
+
+    /// Waits until the cluster no longer needs this node and its clients have finished their jobs.
+    /// Fails with the reason why the cluster still needs it.
+    async fn prepare_to_stop(&self, limits: DrainLimits) -> Result<(), String> {
         let start = time::now();
-        let time_left = || limit.saturating_sub(time::since(start));
-        context.draining.send_replace(true);
-        self.wait_while_needed(time_left).await;
+        let time_left = || limits.majority.saturating_sub(time::since(start));
+        let recheck = || self.wait_while_needed(time_left().max(RECHECK_TIME));
+        self.wait_while_needed(time_left()).await?;
         let hand_off = async {
             loop {
                 self.give_up_leadership().await;
                 self.set_drain_step(DISCONNECTING.to_owned());
                 if self.stays_unneeded(time_left).await {
-                    break;
+                    return Ok::<(), String>(());
                 }
-                self.wait_while_needed(time_left).await;
+                recheck().await?;
             }
         };
-        join(hand_off, self.drain_clients(time_left())).await;
+        let clients = self.drain_clients(limits.jobs.saturating_sub(time::since(start)));
+        try_join(hand_off, clients.map(Ok)).await?;
         // Disconnecting the clients may have taken minutes, during which another voter may have
         // failed.
-        self.wait_while_needed(time_left).await;
+        recheck().await
+    }
+
+    async fn complete_drain(&self) {
         self.drain().await;
-        context.drain_progress.lock().step = Some(DRAINED.to_owned());
+        self.0.drain_progress.lock().step = Some(DRAINED.to_owned());
+    }
+
+    /// Returns the node to service, unless it has also been told to stop in another way.
+    fn cancel_drain(&self, reason: &str) {
+        warn!(why = reason, "the drain timed out, and is canceled");
+        let mut progress = self.0.drain_progress.lock();
+        progress.step = Some(format!("{DRAIN_FAILED}{reason}"));
+        progress.is_started = false;
+        progress.is_needed = false;
+        if !progress.is_irrevocable {
+            self.0.draining.send_replace(false);
+            if let Some(data_plane) = self.0.data_plane.get() {
+                data_plane.resume_clients();
+            }
+        }
+    }
+
+    /// Reports the node as draining until its process ends.
+    pub(crate) fn begin_irrevocable_drain(&self) {
+        self.0.drain_progress.lock().is_irrevocable = true;
+        self.0.draining.send_replace(true);
     }
 
     /// Drains the node as `SIGTERM` does, unless a graceful drain has started. Returns whether the
@@ -74,8 +127,7 @@ impl ClusterHandle {
                 let data_plane = handle.0.data_plane.get();
                 let limit = data_plane.map(|data_plane| data_plane.drain_timeout());
                 handle.finish_work(limit.unwrap_or_default()).await;
-                handle.drain().await;
-                handle.0.drain_progress.lock().step = Some(DRAINED.to_owned());
+                handle.complete_drain().await;
             });
         }
         let drained = async {
@@ -87,9 +139,9 @@ impl ClusterHandle {
     }
 
     /// Gives clients up to `limit` to finish their requests and jobs before a [`Self::drain`].
-    /// Unlike [`Self::drain_gracefully`], it does not wait for unreachable voters.
+    /// Unlike [`Self::start_drain`], it does not wait for unreachable voters.
     pub async fn finish_work(&self, limit: Duration) {
-        self.0.draining.send_replace(true);
+        self.begin_irrevocable_drain();
         let while_useful = async {
             // A single probe can fail by chance, so only two failures in a row end the wait.
             while self.cluster_continues().await || self.cluster_continues().await {
@@ -120,18 +172,19 @@ impl ClusterHandle {
             && checks::leader_check(&self.0).ok
     }
 
-    /// Returns when the cluster no longer needs this node, or when no time is left.
-    async fn wait_while_needed(&self, time_left: impl Fn() -> Duration) {
+    /// Waits until the cluster no longer needs this node. After `limit`, it fails with the reason.
+    async fn wait_while_needed(&self, limit: Duration) -> Result<(), String> {
+        let start = time::now();
         while let Some(reason) = self.needed_reason().await {
-            if time_left().is_zero() {
-                warn!(why = reason, "the drain timed out; stopping anyway");
-                break;
+            if time::since(start) >= limit {
+                return Err(reason);
             }
             self.0.drain_progress.lock().is_needed = true;
             self.set_drain_step(reason);
             sleep(POLL_INTERVAL).await;
         }
         self.0.drain_progress.lock().is_needed = false;
+        Ok(())
     }
 
     /// Whether this node remains unneeded for the time that load balancers take to notice the
@@ -193,6 +246,9 @@ const DISCONNECTING: &str = "disconnecting clients as they finish their reserved
 
 /// The final step of a drain in the status. The CLI waits for this value.
 pub const DRAINED: &str = "drained";
+
+/// The start of the final step of a drain that has timed out. The reason follows.
+pub const DRAIN_FAILED: &str = "failed: ";
 
 /// Returns what the node `own_id` has to wait for, or `None` if it may stop.
 fn majority_at_risk(mut assessment: Assessment, own_id: &str) -> Option<String> {

@@ -271,7 +271,7 @@ impl ClusterHandle {
     /// other nodes stay connected.
     pub async fn drain(&self) {
         let context = &self.0;
-        context.draining.send_replace(true);
+        self.begin_irrevocable_drain();
         self.give_up_leadership().await;
         if let Some(data_plane) = context.data_plane.get() {
             data_plane.close_frontends().await;

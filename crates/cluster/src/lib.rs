@@ -92,7 +92,7 @@ pub use boot::{create_context, start_tasks};
 pub use bootstrap::plan::Seed;
 pub use context::ClusterContext;
 pub use data_plane_control::DataPlaneControl;
-pub use drain::DRAINED;
+pub use drain::{DRAIN_FAILED, DRAINED, DrainLimits};
 pub use error::{AdminError, BootError, FatalError};
 pub use handle::ClusterHandle;
 pub use health::{

@@ -28,12 +28,17 @@ pub(crate) struct DrainProgress {
     /// Whether the other voters would have no majority without this node. It then remains eligible
     /// as the leader.
     pub(crate) is_needed: bool,
+    /// Whether a graceful drain is running or complete. One that has failed can be repeated.
+    pub(crate) is_started: bool,
+    /// Whether the node has been told to stop or to drain at once. A graceful drain that fails then
+    /// does not return it to service.
+    pub(crate) is_irrevocable: bool,
 }
 
 impl DrainProgress {
     /// Marks the drain as started. Returns `false` if it had already started.
     pub(crate) fn try_start(&mut self) -> bool {
-        let first = self.step.is_none();
+        let first = !std::mem::replace(&mut self.is_started, true);
         if first {
             self.step = Some("begins".to_owned());
             self.is_needed = true;

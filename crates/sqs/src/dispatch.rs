@@ -32,6 +32,7 @@ pub(crate) async fn route(cx: &Context<'_>, body: &Bytes) -> RawResponse {
     };
     let kind = match cx.action {
         Action::ReceiveMessage => RequestKind::Pull,
+        Action::SendMessage | Action::SendMessageBatch => RequestKind::Send,
         action if action.is_settlement() => RequestKind::Settle,
         _ => RequestKind::Other,
     };

@@ -218,14 +218,19 @@ pub(crate) enum Command {
     },
     /// Prepare a node for shutdown.
     ///
-    /// Transfers leadership and closes the node's client connections. Without --wait, a running job
-    /// may be repeated.
+    /// Waits until the other nodes form a majority, transfers leadership, and disconnects each
+    /// client when it has finished its reserved jobs. If the cluster still needs the node after 240
+    /// seconds, the command fails, and the node keeps serving.
     Drain {
-        /// First wait until the other nodes form a majority and clients have finished their
-        /// reserved jobs, for at most TIME in total (240 seconds if no value is given).
+        /// Wait for at most TIME in total, for the majority and also for jobs (240 seconds if no
+        /// value is given). A job that takes longer may be repeated.
         #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "240",
               value_parser = seconds_within::<u64>(1..=604_800))]
         wait: Option<u64>,
+        /// Disconnect all clients at once, even if the cluster needs the node. A running job may be
+        /// repeated.
+        #[arg(long, conflicts_with = "wait")]
+        now: bool,
         #[command(flatten)]
         admin: NodeArgs,
     },

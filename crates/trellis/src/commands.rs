@@ -80,11 +80,10 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
             force,
             json,
         ),
-        Command::Drain { wait: None, admin } => drain::run(&admin),
         Command::Drain {
-            wait: Some(seconds),
-            admin,
-        } => drain::drain_and_wait(&admin, seconds),
+            now: true, admin, ..
+        } => drain::drain_now(&admin),
+        Command::Drain { wait, admin, .. } => drain::drain_and_wait(&admin, wait),
         Command::Scale { to, admin } => scale::run(&admin, &to),
         Command::Rebuild {
             data_dir: Some(dir),

@@ -1,4 +1,4 @@
-//! `trellis drain --wait` waits for an absent voter only if that keeps the cluster available.
+//! `trellis drain` waits for an absent voter only if that keeps the cluster available.
 
 use std::process::Stdio;
 
@@ -59,4 +59,21 @@ fn a_node_outside_a_majority_does_not_wait() {
     });
     let _second = start_drain(&nodes, 0);
     wait_for_step(&nodes, 0, "drained");
+}
+
+#[test]
+fn a_drain_that_times_out_while_the_node_is_needed_fails_and_can_be_repeated() {
+    let mut nodes = Nodes::start(3);
+    nodes.kill(2);
+    let output = nodes.admin_command(0, &["drain", "--wait", "1"]).output();
+    let output = output.expect("it runs");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(error.contains("was canceled"), "{error}");
+    assert_eq!(nodes.status(0)["draining"], false);
+    nodes.put_and_reserve(0, 0, "served after the failed drain");
+
+    nodes.start_node(2);
+    nodes.admin(0, &["drain"]);
+    assert_eq!(nodes.status(0)["drain"], "drained");
 }

@@ -88,7 +88,7 @@ fn a_node_exports_replicated_figures_only_while_it_is_up_to_date() {
     wait_for("trellis_failure_tolerance -1", false);
 
     // The node regains its figures although it is never ready again.
-    nodes.admin(0, &["drain"]);
+    nodes.admin(0, &["drain", "--now"]);
     nodes.start_node(1);
     nodes.start_node(2);
     wait_for("trellis_draining 1", true);

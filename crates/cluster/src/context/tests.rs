@@ -97,6 +97,8 @@ impl DataPlaneControl for BlockRecorder {
     fn drain_clients(&self, _: Duration) -> BoxFuture<'_, ()> {
         ready(()).boxed()
     }
+
+    fn resume_clients(&self) {}
 }
 
 #[tokio::test]
@@ -115,4 +117,23 @@ async fn an_update_that_overlaps_a_quarantine_keeps_clients_blocked() {
     // This is the last step of an update that began before the quarantine.
     context.update_client_block();
     assert_eq!(*recorder.0.lock(), Some("quarantined"));
+}
+
+#[test]
+fn a_node_that_has_not_received_its_own_admission_cannot_be_taken_for_a_removed_one() {
+    let founder = trellis_consensus::Member {
+        id: NodeId(1),
+        name: "founder".to_owned(),
+        address: "founder:11301".to_owned(),
+    };
+    let membership = Membership {
+        position: Some(trellis_consensus::Position {
+            index: 10,
+            ..Default::default()
+        }),
+        members: [(founder.id, founder)].into(),
+        ..Membership::default()
+    };
+    assert_eq!(listing_index(&membership, NodeId(1)), Some(10));
+    assert_eq!(listing_index(&membership, NodeId(2)), None);
 }

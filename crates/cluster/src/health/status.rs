@@ -81,7 +81,7 @@ pub struct Status {
     pub doors_open: bool,
     /// Whether the node is draining.
     pub draining: bool,
-    /// The current step of a graceful drain. The last step is `drained`.
+    /// The current step of a graceful drain. The last is `drained`, or starts with `failed`.
     pub drain: Option<String>,
     /// The replicated feature level.
     pub feature_level: u32,

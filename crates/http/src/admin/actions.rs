@@ -12,7 +12,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 use tokio::{sync::Mutex, task::JoinError};
 use trellis_api::{admin::Members, assessment::Assessment};
-use trellis_node::cluster::AdminError;
+use trellis_node::cluster::{AdminError, DrainLimits};
 use trellis_node::{ClusterHandle, Node};
 
 use super::state::AdminState;
@@ -48,6 +48,8 @@ pub(crate) struct DrainQuery {
     /// The most seconds to wait for other nodes and for reserved jobs. If it is set, the drain runs
     /// in the background.
     wait: Option<u64>,
+    /// Wait for reserved jobs even after `wait`, for up to [`DRAIN_SECONDS_MAX`].
+    finish_jobs: bool,
 }
 
 /// The maximum of the drain's `wait`: one week.
@@ -199,9 +201,16 @@ pub(crate) async fn drain(
 ) -> Response {
     if let Some(seconds) = query.wait {
         let limit = Duration::from_secs(seconds.min(DRAIN_SECONDS_MAX));
+        let limits = DrainLimits {
+            majority: limit,
+            jobs: if query.finish_jobs {
+                Duration::from_secs(DRAIN_SECONDS_MAX)
+            } else {
+                limit
+            },
+        };
         return run_change(&state, |cluster| async move {
-            // The drain must continue if the client disconnects.
-            tokio::spawn(async move { cluster.drain_gracefully(limit).await });
+            cluster.start_drain(limits);
             Ok("the node is draining; `drain` in `trellis status` shows the progress".to_owned())
         })
         .await;

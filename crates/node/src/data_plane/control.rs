@@ -101,7 +101,7 @@ impl DataPlaneControl for DataPlane {
     }
 
     fn refuses_puts(&self) -> bool {
-        self.0.with_sessions(|sessions| sessions.drain_mode)
+        self.is_in_drain_mode()
     }
 
     fn ready_contact_age_max(&self) -> Duration {
@@ -118,5 +118,9 @@ impl DataPlaneControl for DataPlane {
 
     fn drain_clients(&self, timeout: Duration) -> BoxFuture<'_, ()> {
         Box::pin(self.drain_clients(timeout))
+    }
+
+    fn resume_clients(&self) {
+        self.cancel_drain();
     }
 }

@@ -64,6 +64,23 @@ impl DataPlane {
             sleep(CHECK_INTERVAL).await;
         }
     }
+
+    /// Undoes [`Self::drain_clients`]. New clients are served at once, and a connected one as soon
+    /// as the reserves that the drain has refused are answered.
+    pub(super) fn cancel_drain(&self) {
+        let context = self.0.clone();
+        let Some(drain) = context.with_sessions(|sessions| sessions.cancel_drain()) else {
+            return;
+        };
+        // The drain has counted as an incident, and the reported total must not fall.
+        context.incidents.lock().add();
+        context.drain.send_replace(None);
+        tokio::spawn(async move {
+            while !context.is_draining() && context.resume_sessions(drain) {
+                sleep(CHECK_INTERVAL).await;
+            }
+        });
+    }
 }
 
 impl NodeContext {
@@ -92,6 +109,22 @@ impl NodeContext {
         } else {
             must_wait && drain.waits_for_connections(*last_job_at, now)
         }
+    }
+
+    /// Takes the next step after a canceled drain. Returns whether a session still needs another.
+    fn resume_sessions(&self, drain: ClientDrain) -> bool {
+        let now = time::now();
+        let ids = self.with_sessions(|sessions| sessions.session_ids());
+        let mut without_jobs = ids.clone();
+        self.retain_without_jobs(&mut without_jobs);
+        self.with_sessions(|sessions| {
+            let mut is_pending = false;
+            for id in &ids {
+                let has_jobs = without_jobs.binary_search(id).is_err();
+                is_pending |= !sessions.try_resume(drain, *id, has_jobs, now);
+            }
+            is_pending
+        })
     }
 
     /// Whether a load balancer may still send clients here, although another node could serve them.

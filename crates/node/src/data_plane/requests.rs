@@ -52,6 +52,11 @@ impl DataPlane {
         Ok(())
     }
 
+    /// Whether this node refuses the new jobs of its own clients (SIGUSR1), for any group.
+    pub fn is_in_drain_mode(&self) -> bool {
+        self.0.with_sessions(|sessions| sessions.drain_mode)
+    }
+
     /// Resolves when a forwarded pull that starts now should stop waiting, so that its
     /// client moves to another node.
     pub async fn wait_until_pull_must_end(&self) {

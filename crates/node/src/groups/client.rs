@@ -127,6 +127,7 @@ impl RouterTask {
         let mut drain_guard = Some(self.data_plane.drain_guard());
         let mut slow_since = self.data_plane.0.slow_since.subscribe();
         let mut exit_at: Option<Instant> = None;
+        let mut drain = None;
         loop {
             // A proxy may already know of a new table, so no request that has arrived may be routed
             // by an older one.
@@ -136,8 +137,13 @@ impl RouterTask {
             {
                 self.router.update_table(table);
             }
-            let drain = *self.data_plane.0.drain.borrow();
+            let node_drain = *self.data_plane.0.drain.borrow();
+            drain = node_drain.or(drain);
             let next_check = drain.map(|drain| self.advance_drain(drain));
+            if drain.is_some() && node_drain.is_none() && self.router.try_resume() {
+                drain = None;
+                drain_guard = Some(self.data_plane.drain_guard());
+            }
             let (drain_mode, dismissed_at) = self
                 .data_plane
                 .0

@@ -48,6 +48,16 @@ impl Router {
         }
     }
 
+    /// Lets the client reserve again after a drain was canceled, and returns whether it may. It may
+    /// not while it has a pending reserve, to which the rules of the drain still apply.
+    pub(crate) fn try_resume(&mut self) -> bool {
+        let mut requests = self.slots.iter().map(|slot| &slot.request);
+        if !requests.any(|request| request.properties().is_reserve) {
+            self.quiet_since = None;
+        }
+        self.quiet_since.is_none()
+    }
+
     /// Closes the connection of a client without a job in the home group, if that loses no job and
     /// no reply. Call this before [`Self::drive`].
     ///

@@ -53,7 +53,49 @@ impl SessionTable {
     /// Applies the drain rules to one session, and returns whether the drain must keep waiting for
     /// it. The caller must have read `has_jobs` after `now`.
     pub(crate) fn advance_drain(&mut self, id: ConnectionId, has_jobs: bool, now: Instant) -> bool {
-        let (Some(drain), Some(session)) = (self.drain, self.sessions.get_mut(&id)) else {
+        self.drain
+            .is_some_and(|drain| self.apply_drain_rules(drain, id, has_jobs, now))
+    }
+
+    /// Ends the drain for new sessions, and returns it if there was one. Each existing session then
+    /// needs [`Self::try_resume`].
+    pub(crate) fn cancel_drain(&mut self) -> Option<ClientDrain> {
+        self.refuses_clients = false;
+        self.drain.take()
+    }
+
+    /// Lets a session reserve again after `drain` was canceled, and returns whether it may.
+    ///
+    /// The rules of the drain still apply to the reserves that it has pending. Their withheld
+    /// `TIMED_OUT` would be a wrong reply.
+    pub(crate) fn try_resume(
+        &mut self,
+        drain: ClientDrain,
+        id: ConnectionId,
+        has_jobs: bool,
+        now: Instant,
+    ) -> bool {
+        let is_held =
+            |session: &SessionState| session.quiet_since.is_some() && session.is_reserving();
+        if self.sessions.get(&id).is_some_and(is_held) {
+            self.apply_drain_rules(drain, id, has_jobs, now);
+        }
+        match self.sessions.get_mut(&id) {
+            Some(session) if is_held(session) => return false,
+            Some(session) => session.quiet_since = None,
+            None => {}
+        }
+        true
+    }
+
+    fn apply_drain_rules(
+        &mut self,
+        drain: ClientDrain,
+        id: ConnectionId,
+        has_jobs: bool,
+        now: Instant,
+    ) -> bool {
+        let Some(session) = self.sessions.get_mut(&id) else {
             return false;
         };
         let kind = session.kind;

@@ -160,7 +160,11 @@ fn health_says_that_a_draining_node_accepts_puts_while_it_does() {
 
     let handle = cluster.node(needed).cluster().clone();
     cluster.block_on(needed, async {
-        tokio::spawn(async move { handle.drain_gracefully(Duration::from_secs(600)).await });
+        let limit = Duration::from_secs(600);
+        handle.start_drain(trellis_node::cluster::DrainLimits {
+            majority: limit,
+            jobs: limit,
+        });
     });
     wait_for_check(
         &cluster,

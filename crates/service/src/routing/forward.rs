@@ -20,7 +20,7 @@ use trellis_api::{
     parse_response,
     routes::{self, OperationId},
 };
-use trellis_node::{ForwardError, ForwardedResponse, Node, SubmitError};
+use trellis_node::{CommandError, ForwardError, ForwardedResponse, Node, SubmitError};
 use trellis_types::{GroupId, TubeName};
 
 use super::link;
@@ -95,6 +95,11 @@ impl AuthorizedRequest<'_> {
         let kind = match self.id {
             OperationId::PullMessages => RequestKind::Pull,
             OperationId::SettleMessages => RequestKind::Settle,
+            OperationId::SendMessages
+            | OperationId::PutJob
+            | OperationId::ImportMessages
+            | OperationId::ResendMessage
+            | OperationId::RetryFailedJobs => RequestKind::Send,
             _ => RequestKind::Other,
         };
         Forwarding {
@@ -108,15 +113,17 @@ impl AuthorizedRequest<'_> {
     }
 }
 
-/// How a request affects leases, which determines what must happen if it or its response is lost
-/// between groups.
+/// What a request does. This determines when it is refused, and what must happen if it or its
+/// response is lost between groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// The request grants leases.
     Pull,
     /// The request ends or extends leases.
     Settle,
-    /// The request does not affect leases.
+    /// The request adds messages.
+    Send,
+    /// The request does none of these.
     Other,
 }
 
@@ -128,7 +135,7 @@ pub struct Forwarding<'a> {
     pub caller: &'a Caller,
     /// The request as it is sent to another group.
     pub raw: &'a RawRequest,
-    /// How the request affects leases.
+    /// What the request does.
     pub kind: RequestKind,
     /// The queue whose share of the memory budget the response uses.
     pub queue: &'a str,
@@ -186,6 +193,9 @@ impl Forwarding<'_> {
         if !self.raw.method.is_safe() {
             let admission = node.data_plane().may_forward_write(is_pull);
             admission.map_err(|refusal| command_problem(SubmitError::from(refusal)))?;
+        }
+        if self.kind == RequestKind::Send && node.data_plane().is_in_drain_mode() {
+            return Err(command_problem(CommandError::Draining));
         }
         let incoming = match self.send(node, group).await {
             Ok(incoming) => incoming,

@@ -1,4 +1,4 @@
-//! `trellis drain`: starts a drain on a node and, with `--wait`, polls its progress.
+//! `trellis drain`: starts a drain on a node and, without `--now`, polls its progress.
 
 use std::{
     thread,
@@ -12,28 +12,38 @@ use trellis_cli::{
     args::NodeArgs,
     output::{notice, print},
 };
-use trellis_node::cluster::DRAINED;
+use trellis_node::cluster::{DRAIN_FAILED, DRAINED};
 
 use crate::exit::{Exit, Failure};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long a drain without `--wait` waits for the majority of the other nodes, in seconds.
+const MAJORITY_WAIT_SECONDS: u64 = 240;
+
 /// The time that the node gets beyond `--wait`, to transfer leadership and close its remaining
 /// connections.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
 
-/// Starts a drain that may wait for up to `seconds`, and prints the node's progress until it is
-/// drained.
+const ADVICE: &str = "to proceed anyway, run `trellis drain --now`, or send the node SIGTERM";
+
+/// Starts a drain, and prints the node's progress until it is drained. Without a limit in
+/// `seconds`, the node waits for all running jobs.
 ///
-/// It fails if the node stops responding or needs more than `seconds` plus [`GRACE_PERIOD`].
-pub(crate) fn drain_and_wait(admin: &NodeArgs, seconds: u64) -> Result<(), Failure> {
+/// It fails if the cluster still needs the node, or the node stops responding or needs more than
+/// `seconds` plus [`GRACE_PERIOD`].
+pub(super) fn drain_and_wait(admin: &NodeArgs, seconds: Option<u64>) -> Result<(), Failure> {
     let node = admin.connect()?;
-    let path = format!("/v1/drain?wait={seconds}");
-    let deadline = Instant::now() + Duration::from_secs(seconds) + GRACE_PERIOD;
+    let path = match seconds {
+        Some(seconds) => format!("/v1/drain?wait={seconds}"),
+        None => format!("/v1/drain?wait={MAJORITY_WAIT_SECONDS}&finish_jobs=true"),
+    };
+    let deadline =
+        seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds) + GRACE_PERIOD);
     node.post(&path, &json!({}))?.into_result()?;
     let mut last_step = String::new();
     while last_step != DRAINED {
-        if Instant::now() >= deadline {
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(Failure::new(
                 Exit::Failed,
                 format!("the drain timed out: {last_step}"),
@@ -42,11 +52,15 @@ pub(crate) fn drain_and_wait(admin: &NodeArgs, seconds: u64) -> Result<(), Failu
         thread::sleep(POLL_INTERVAL);
         let status: StatusSummary = node.get("/v1/status")?.parse()?;
         if let Some(step) = status.drain.filter(|step| *step != last_step) {
+            if let Some(reason) = step.strip_prefix(DRAIN_FAILED) {
+                return Err(Failure::new(
+                    Exit::Failed,
+                    format!("the drain timed out and was canceled, because {reason}; {ADVICE}"),
+                ));
+            }
             print(&format!("{step}\n"));
             if step.starts_with(DRAIN_IS_WAITING) && !last_step.starts_with(DRAIN_IS_WAITING) {
-                notice(
-                    "to proceed anyway, run `trellis drain` without --wait, or send the node SIGTERM",
-                );
+                notice(ADVICE);
             }
             last_step = step;
         }
@@ -54,7 +68,7 @@ pub(crate) fn drain_and_wait(admin: &NodeArgs, seconds: u64) -> Result<(), Failu
     Ok(())
 }
 
-/// Runs `trellis drain` without `--wait`.
-pub(super) fn run(admin: &NodeArgs) -> Result<(), Failure> {
+/// Runs `trellis drain --now`.
+pub(super) fn drain_now(admin: &NodeArgs) -> Result<(), Failure> {
     print_result(admin.connect()?.post("/v1/drain", &json!({}))?)
 }

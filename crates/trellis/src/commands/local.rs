@@ -30,6 +30,7 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
 };
+use trellis_cli::interrupt::{listen_for_hang_up, receive};
 use trellis_cli::output::{check_printed, notice, print};
 
 use crate::{
@@ -179,11 +180,11 @@ impl LocalCluster {
     }
 
     async fn run(self) -> Result<(), Failure> {
-        let listen_for =
-            |kind| signal(kind).map_err(|error| Failure::new(Exit::System, error.to_string()));
+        let to_failure = |error: io::Error| Failure::new(Exit::System, error.to_string());
+        let listen_for = |kind| signal(kind).map_err(to_failure);
         let mut interrupt = listen_for(SignalKind::interrupt())?;
         let mut terminate = listen_for(SignalKind::terminate())?;
-        let mut hang_up = listen_for(SignalKind::hangup())?;
+        let mut hang_up = listen_for_hang_up().map_err(to_failure)?;
         let mut refuse_puts = listen_for(SignalKind::user_defined1())?;
 
         let (sender, mut events) = mpsc::channel(64);
@@ -206,7 +207,7 @@ impl LocalCluster {
                 event = events.recv() => event,
                 _ = interrupt.recv() => None,
                 _ = terminate.recv() => None,
-                _ = hang_up.recv() => None,
+                () = receive(hang_up.as_mut()) => None,
                 _ = refuse_puts.recv() => {
                     self.print_progress("SIGUSR1: all nodes refuse puts until they are restarted");
                     signal_all(&pids, Signal::USR1);

@@ -1,6 +1,7 @@
 //! Maps Unix signals to the actions of a node.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use trellis_cli::interrupt::{listen_for_hang_up, receive};
 
 use crate::exit::{Exit, Failure};
 
@@ -10,7 +11,7 @@ pub(crate) enum SignalAction {
     /// SIGTERM, SIGINT or SIGHUP. The first one starts a graceful shutdown, and the second stops
     /// the node immediately.
     Stop,
-    /// SIGUSR1, which starts beanstalkd's drain mode: the node refuses puts from its own clients.
+    /// SIGUSR1, which starts beanstalkd's drain mode: the node refuses new jobs of its own clients.
     RefusePuts,
 }
 
@@ -18,7 +19,8 @@ pub(crate) enum SignalAction {
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
-    hang_up: Signal,
+    /// `None` under `nohup`.
+    hang_up: Option<Signal>,
     stops_on_hang_up: bool,
     refuse_puts: Signal,
     /// SIGUSR2 and SIGALRM, which would terminate the process if they had no handler.
@@ -29,12 +31,12 @@ impl Signals {
     /// Installs the signal handlers. A signal that arrives from now on is kept until [`Self::next`]
     /// is called.
     pub(crate) fn new() -> Result<Self, Failure> {
-        let listen =
-            |kind| signal(kind).map_err(|error| Failure::new(Exit::System, error.to_string()));
+        let to_failure = |error: std::io::Error| Failure::new(Exit::System, error.to_string());
+        let listen = |kind| signal(kind).map_err(to_failure);
         Ok(Self {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
-            hang_up: listen(SignalKind::hangup())?,
+            hang_up: listen_for_hang_up().map_err(to_failure)?,
             stops_on_hang_up: true,
             refuse_puts: listen(SignalKind::user_defined1())?,
             _ignored: [
@@ -56,7 +58,7 @@ impl Signals {
         tokio::select! {
             _ = self.terminate.recv() => SignalAction::Stop,
             _ = self.interrupt.recv() => SignalAction::Stop,
-            _ = self.hang_up.recv(), if self.stops_on_hang_up => SignalAction::Stop,
+            () = receive(self.hang_up.as_mut()), if self.stops_on_hang_up => SignalAction::Stop,
             _ = self.refuse_puts.recv() => SignalAction::RefusePuts,
         }
     }

@@ -58,7 +58,7 @@ fn wait_until(condition: &str, mut is_met: impl FnMut() -> bool) {
 }
 
 #[test]
-fn drain_with_wait_lets_a_worker_finish_its_job() {
+fn a_drain_lets_a_worker_finish_its_job() {
     let cluster = Cluster::start(Path::new(TRELLIS), 3).expect("a cluster");
     let (node, admin) = (cluster.address(1), cluster.admin_address(1));
     let mut worker = client(node, "put 0 0 60 1\r\na\r\nreserve\r\n");
@@ -67,7 +67,7 @@ fn drain_with_wait_lets_a_worker_finish_its_job() {
     expect_reply(&mut waiter, "WATCHING 2\r\nWATCHING 1\r\n");
 
     let draining = Command::new(TRELLIS)
-        .args(["drain", "--wait", "60", "--addr", &admin.to_string()])
+        .args(["drain", "--addr", &admin.to_string()])
         .stdout(Stdio::piped())
         .spawn()
         .expect("the binary runs");

@@ -6,7 +6,7 @@ use std::{
     io::Read,
     net::TcpStream,
     path::PathBuf,
-    process::{Command, Output},
+    process::{Command, Output, Stdio},
     time::{Duration, Instant},
 };
 
@@ -396,6 +396,45 @@ fn after_sigusr1_a_node_refuses_puts_but_serves_reserves() {
     wait_until_puts_are_refused(&mut client);
     send(&mut client, "reserve\r\n");
     expect_reply(&mut client, "RESERVED 1 1\r\na\r\n");
+}
+
+#[test]
+fn a_server_under_nohup_survives_sighup() {
+    for command in ["serve", "local"] {
+        let dir = temporary_dir().expect("a directory");
+        let port = free_base_port().expect("a port");
+        let mut nohup = Command::new("nohup");
+        if command == "serve" {
+            nohup
+                .arg(TRELLIS)
+                .args(serve_command(dir.path(), port).get_args());
+        } else {
+            nohup
+                .args([
+                    TRELLIS,
+                    "local",
+                    "--nodes",
+                    "1",
+                    "--base-port",
+                    &port.to_string(),
+                    "--data-dir",
+                ])
+                .arg(dir.path());
+        }
+        let child = nohup.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let child = child.expect("the binary runs");
+        let server = Process { child, port };
+        let mut client = server.client(0);
+        // The kernel discards an ignored signal, so this does not depend on timing.
+        let status = fs::read_to_string(format!("/proc/{}/status", server.child.id()));
+        let status = status.expect("the process runs");
+        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        let ignored = u64::from_str_radix(ignored.expect("a mask").trim(), 16);
+        assert_eq!(ignored.expect("a mask") & 1, 1, "{command} handles SIGHUP");
+        server.send_signal(Signal::HUP);
+        send(&mut client, "put 0 0 60 1\r\na\r\n");
+        expect_reply(&mut client, "INSERTED 1\r\n");
+    }
 }
 
 fn wait_until_puts_are_refused(client: &mut TcpStream) {

@@ -174,7 +174,11 @@ fn a_node_serves_the_socket_that_its_service_manager_listens_on() {
     // The service manager keeps listening, so a drained node cannot refuse connections. It closes
     // them instead.
     let addr = format!("127.0.0.1:{}", port + 2);
-    assert!(trellis(&["drain", "--addr", &addr]).status.success());
+    assert!(
+        trellis(&["drain", "--now", "--addr", &addr])
+            .status
+            .success()
+    );
     let mut late = TcpStream::connect(address).expect("the manager listens");
     late.set_read_timeout(Some(TIMEOUT)).expect("a socket");
     assert!(

@@ -97,3 +97,36 @@ fn a_stop_lets_a_router_repeat_only_requests_that_cannot_have_taken_effect() {
         }
     }
 }
+
+#[test]
+fn a_worker_gets_jobs_again_after_a_canceled_drain_but_no_false_timeout() {
+    let mut fixture = SessionFixture::new();
+    let producer = fixture.connect();
+    let worker = fixture.connect();
+    fixture.send(&worker, [RESERVE]);
+    fixture.send(&producer, [put("a"), put("b")]);
+    fixture.commit_all();
+    worker.take_replies();
+    producer.take_replies();
+    fixture.drain_for(100);
+    fixture.send(&worker, [RESERVE]);
+    fixture.commit_all();
+
+    let drain = fixture.table.cancel_drain().expect("a drain");
+    let resume_all = |fixture: &mut SessionFixture| {
+        let now = fixture.now;
+        let ids = fixture.table.session_ids().into_iter();
+        let resumed = ids.filter(|id| fixture.table.try_resume(drain, *id, true, now));
+        let count = resumed.count();
+        fixture.run_effects();
+        count
+    };
+    assert_eq!(resume_all(&mut fixture), 1);
+    assert_eq!(worker.take_replies(), [""; 0]);
+    fixture.advance(1_000);
+    assert_eq!(resume_all(&mut fixture), 2);
+    assert_eq!(worker.take_replies(), ["DeadlineSoon"]);
+    fixture.send(&worker, [RESERVE]);
+    fixture.commit_all();
+    assert_eq!(worker.take_replies(), ["reserved 2"]);
+}
