@@ -38,7 +38,7 @@ use crate::{
         delay::LogHistory,
         verdicts::{Verdict, Verdicts},
     },
-    startup::duplicate_tracker::DuplicateTracker,
+    startup::{duplicate_tracker::DuplicateTracker, survivors::Survivors},
     timeouts::{LEADER_CONTACT_AGE_MAX, LEADER_SILENCE_THRESHOLD, QUORUM_ACK_AGE_MAX},
     upgrade::tracker::UpgradeTracker,
 };
@@ -100,6 +100,11 @@ pub struct ClusterContext {
     pub(crate) bound_or_invited: Notify,
     /// The peer addresses from the latest invitation to join a cluster.
     pub(crate) invited_via: Mutex<Vec<String>>,
+    /// When this node began to listen for an existing cluster.
+    pub(crate) listening_since: OnceLock<Instant>,
+    pub(crate) survivors: Mutex<Survivors>,
+    /// See [`MemberSettings::numbered_peers`](crate::MemberSettings::numbered_peers).
+    pub(crate) numbered_peers: Vec<String>,
     pub(crate) stage: watch::Sender<Stage>,
     /// Whether this process has started Raft.
     pub(crate) has_participated: AtomicBool,

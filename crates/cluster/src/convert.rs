@@ -45,6 +45,7 @@ pub(crate) fn decode_hello(reply: pb::HelloReply) -> HelloResponse {
             unresponsive: duplicate.unresponsive,
         }),
         awaited_members: reply.awaited_members,
+        founding_obstacle: reply.founding_obstacle,
     }
 }
 

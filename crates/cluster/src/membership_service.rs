@@ -55,6 +55,7 @@ impl MembershipService {
             // The caller does not ask to participate, so it gets the reply to an anonymous hello.
             request = pb::HelloRequest::default();
         }
+        missing::note_survivor(context, &request);
         let caller = NodeId(request.from);
         let ours = context.cluster();
         let theirs = request
@@ -128,6 +129,7 @@ impl MembershipService {
             last_log: last_log.map(Into::into),
             draining: context.is_draining(),
             scrub: rebuild_source::answer(context, request.scrub_age_max_ms),
+            founding_obstacle: missing::founding_obstacle(context),
         }))
     }
 
@@ -144,11 +146,13 @@ impl MembershipService {
             .bootstrap
             .check_bind(context.has_log(), context.cluster(), &request);
         let refused = match allowed {
-            Ok(()) => context
-                .bind(request.cluster)
-                .await
-                .err()
-                .map(|error| error.to_string()),
+            Ok(()) => match missing::survivor_obstacle(context) {
+                Some(obstacle) => Some(obstacle),
+                None => {
+                    let bound = context.bind(request.cluster).await;
+                    bound.err().map(|error| error.to_string())
+                }
+            },
             Err(cause) => Some(cause.to_string()),
         };
         if let Some(refused) = &refused {

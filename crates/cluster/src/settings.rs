@@ -4,6 +4,9 @@ use std::{net::SocketAddr, time::Duration};
 
 use crate::{DiskThreshold, Seed};
 
+/// The most pods that the Helm chart runs in one StatefulSet.
+const NUMBERED_NODES_MAX: u32 = 7;
+
 /// The settings that determine how a node finds its cluster, and what capacity it offers.
 #[derive(Clone, Debug)]
 pub struct MemberSettings {
@@ -20,6 +23,9 @@ pub struct MemberSettings {
     pub initial_members: Vec<Seed>,
     /// Peer addresses of an existing cluster to join.
     pub join: Vec<String>,
+    /// Whether nodes outside `initial_members` share this configuration, as the pods of a
+    /// StatefulSet do.
+    pub rejoin: bool,
     /// The free space below which a node is low on disk space.
     pub disk_threshold: DiskThreshold,
     /// The number of jobs that fit in this node's memory. The cluster's limit is at most that of
@@ -62,6 +68,28 @@ pub enum MemberSettingsError {
 }
 
 impl MemberSettings {
+    /// Returns the addresses at which other pods of this node's StatefulSet may run, apart from the
+    /// initial members. For `q-0` at `q-0.peers:1`, one of them is `q-3.peers:1`. Empty without
+    /// `rejoin`.
+    pub fn numbered_peers(&self) -> Vec<String> {
+        let stem = self.name.trim_end_matches(|c: char| c.is_ascii_digit());
+        let Some(domain) = self.address.strip_prefix(self.name.as_str()) else {
+            return Vec::new();
+        };
+        let is_numbered = !stem.is_empty() && stem.len() < self.name.len();
+        if !self.rejoin || !is_numbered || !domain.starts_with(['.', ':']) {
+            return Vec::new();
+        }
+        let is_known = |name: &String| {
+            *name == self.name || self.initial_members.iter().any(|seed| seed.name == *name)
+        };
+        (0..NUMBERED_NODES_MAX)
+            .map(|number| format!("{stem}{number}"))
+            .filter(|name| !is_known(name))
+            .map(|name| format!("{name}{domain}"))
+            .collect()
+    }
+
     /// Checks everything that can be checked without a network, and returns the first error.
     pub fn validate(&self) -> Result<(), MemberSettingsError> {
         validate_name(&self.name)?;
@@ -143,12 +171,29 @@ mod tests {
             address: "127.0.0.1:11301".into(),
             initial_members: ["trellis-0", "trellis-1", "trellis-2"].map(seed).into(),
             join: Vec::new(),
+            rejoin: false,
             disk_threshold: DiskThreshold::default(),
             jobs_max: limits::JOBS_MAX_DEFAULT,
             default_messages_max: 0,
             slow_node_delay: Duration::ZERO,
             scrub_period: Duration::ZERO,
         }
+    }
+
+    #[test]
+    fn only_the_pod_of_a_stateful_set_has_numbered_peers() {
+        let peers = |address: &str, rejoin| {
+            let pod = MemberSettings {
+                address: address.into(),
+                rejoin,
+                ..settings()
+            };
+            pod.numbered_peers()
+        };
+        let expected = [3, 4, 5, 6].map(|number| format!("trellis-{number}.peers:1"));
+        assert_eq!(peers("trellis-0.peers:1", true), expected);
+        assert!(peers("trellis-0.peers:1", false).is_empty());
+        assert!(peers("10.0.0.1:1", true).is_empty());
     }
 
     #[test]

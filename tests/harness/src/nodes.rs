@@ -270,6 +270,7 @@ impl Cluster {
                 address: host.address.clone(),
                 initial_members: seeds,
                 join: host.join.clone(),
+                rejoin: false,
                 disk_threshold: DiskThreshold::default(),
                 jobs_max: self.jobs_max,
                 default_messages_max,

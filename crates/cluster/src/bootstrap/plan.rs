@@ -10,8 +10,9 @@
 //!   addresses. Otherwise it waits for an invitation.
 //! - If no peer has a log, the initial member with the smallest name, the *initializer*, creates
 //!   the cluster once all the others respond. They wait for it.
-//! - A node that is configured with no peers creates a single-node cluster, unless an existing
-//!   cluster is looking for a member with its name at its address (`startup::missing`).
+//! - A node that is configured with no peers creates a single-node cluster.
+//! - No cluster is created while an existing one is looking for a member with the name and address
+//!   of a founder (`startup::missing`).
 //!
 //! Invariants:
 //! - Every initial member is *bound*, that is, has synced the cluster ID to its disk, before the
@@ -61,6 +62,8 @@ pub(crate) struct DiscoveryRound {
     /// Set if an existing cluster has looked for a member with this node's name at its address.
     /// Holds the message for the operator.
     pub expected_elsewhere: Option<String>,
+    /// Why this node must not be a founder of a new cluster now. It may still join one.
+    pub founding_obstacle: Option<String>,
 }
 
 /// The next step of a node without a log entry.
@@ -150,6 +153,9 @@ impl BootstrapConfig {
         {
             return BootstrapStep::Wait(expected_elsewhere.clone());
         }
+        if let Some(obstacle) = &round.founding_obstacle {
+            return BootstrapStep::Wait(obstacle.clone());
+        }
         if self.initial_members.is_empty() {
             return BootstrapStep::Initialize(round.bound_cluster);
         }
@@ -223,7 +229,7 @@ impl BootstrapConfig {
     }
 
     /// Decides the initializer's step while no cluster exists. Every other initial member must
-    /// respond, have the expected name, and not be bound to another cluster.
+    /// respond, have the expected name, be free to found a cluster, and not be bound to another.
     fn initializer_step(&self, round: &DiscoveryRound) -> BootstrapStep {
         let others = self
             .initial_members
@@ -237,6 +243,9 @@ impl BootstrapConfig {
                             "the node at {} is named {:?}, but initial_members lists it as {:?}",
                             seed.address, response.name, seed.name,
                         ));
+                    }
+                    if let Some(obstacle) = &response.founding_obstacle {
+                        return BootstrapStep::Wait(obstacle.clone());
                     }
                     if let Some(other) = response.cluster
                         && round.bound_cluster != Some(other)

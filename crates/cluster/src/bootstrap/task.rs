@@ -20,6 +20,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use tokio::time::sleep;
 use tracing::info;
 use trellis_consensus::Member;
 use trellis_queue::FEATURE_LEVEL;
@@ -60,8 +61,9 @@ pub(crate) async fn bootstrap_or_join(
     extra_addresses: &mut Vec<String>,
 ) -> Result<Option<InitialCluster>, HelloError> {
     let mut backoff = Backoff::new();
-    if context.bootstrap.is_alone() && context.cluster().is_none() {
-        missing::listen_for_cluster(context).await;
+    // A node with peers asks them while it listens, so that a replacement joins without delay.
+    while context.bootstrap.is_alone() && missing::is_listening(context) {
+        sleep(missing::LISTEN_POLL_INTERVAL).await;
     }
     loop {
         let outcome = match discover(context).await? {
@@ -81,7 +83,11 @@ pub(crate) async fn bootstrap_or_join(
             Ok(initial_cluster) => return Ok(initial_cluster),
             Err(reason) => context.set_stage(Stage::Bootstrapping(reason)),
         }
-        backoff.wait(context).await;
+        if missing::is_listening(context) {
+            sleep(missing::LISTEN_POLL_INTERVAL).await;
+        } else {
+            backoff.wait(context).await;
+        }
     }
 }
 
@@ -102,6 +108,7 @@ async fn discover(context: &ClusterContext) -> Result<BootstrapStep, HelloError>
         bound_cluster: context.cluster(),
         responses,
         expected_elsewhere: context.faults.expected_elsewhere.get().cloned(),
+        founding_obstacle: missing::founding_obstacle(context),
     }))
 }
 
@@ -136,6 +143,7 @@ async fn bind_initial_members(
     context: &Arc<ClusterContext>,
     bound: Option<ClusterId>,
 ) -> Result<InitialCluster, String> {
+    missing::ask_numbered_peers(context).await?;
     let cluster = bound.unwrap_or_else(|| ClusterId(rand::random::<u128>().max(1)));
     bind(context, cluster).await?;
     let config = &context.bootstrap;

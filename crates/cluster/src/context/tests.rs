@@ -21,6 +21,7 @@ async fn new_context() -> Arc<ClusterContext> {
         address: "127.0.0.1:11301".into(),
         initial_members: Vec::new(),
         join: Vec::new(),
+        rejoin: false,
         disk_threshold: DiskThreshold::default(),
         jobs_max: 1,
         default_messages_max: 0,

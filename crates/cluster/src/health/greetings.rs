@@ -104,7 +104,7 @@ fn targets(context: &ClusterContext) -> BTreeMap<Target, Duration> {
     for node in members.into_keys() {
         let contact = contacts.with(node);
         let is_silent = !contact.has_reported_within(MISSING_REPORT_AGE);
-        if is_silent && is_participating {
+        if is_silent && (is_participating || is_in_handshake(context)) {
             targets.insert(Target::Member(node), SILENT_INTERVAL);
         } else if is_silent || !contact.serves() {
             targets.insert(Target::Member(node), RELAXED_INTERVAL);
@@ -115,6 +115,11 @@ fn targets(context: &ClusterContext) -> BTreeMap<Target, Duration> {
 
 fn is_participating(context: &ClusterContext) -> bool {
     *context.stage.borrow() == Stage::Running
+}
+
+/// A survivor that has restarted stays in its handshake for as long as it lacks a majority.
+fn is_in_handshake(context: &ClusterContext) -> bool {
+    matches!(*context.stage.borrow(), Stage::Hello(_))
 }
 
 async fn call(context: &ClusterContext, target: Target) -> Target {
@@ -137,6 +142,12 @@ async fn greet_and_pass_on(context: &ClusterContext, member: &Member) -> Greetin
     let is_participating = is_participating(context);
     let request = if is_participating {
         context.hello_request(member.id)
+    } else if is_in_handshake(context) {
+        pb::HelloRequest {
+            name: context.name().to_owned(),
+            expected_member: Some(member.into()),
+            ..pb::HelloRequest::default()
+        }
     } else {
         pb::HelloRequest::default()
     };

@@ -86,6 +86,8 @@ pub(crate) struct HelloResponse {
     /// The names of the initial members that a restored cluster is still waiting for. They may join
     /// without an invitation.
     pub awaited_members: Vec<String>,
+    /// Why the responder must not be a founder of a new cluster now (`missing`).
+    pub founding_obstacle: Option<String>,
 }
 
 /// Another process that uses the same node ID.

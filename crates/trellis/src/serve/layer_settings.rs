@@ -79,6 +79,7 @@ pub(super) fn member_settings(settings: &Settings) -> MemberSettings {
             })
             .collect(),
         join: settings.join.clone(),
+        rejoin: settings.rejoin,
         disk_threshold: DiskThreshold { bytes, percent },
         jobs_max: settings.sizes().jobs_max,
         default_messages_max: settings.default_max_messages,

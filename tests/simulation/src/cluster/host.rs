@@ -111,6 +111,7 @@ pub(super) struct Host {
     pub(super) dir: DataDir,
     pub(super) initial_members: Vec<String>,
     pub(super) join: Vec<String>,
+    pub(super) rejoin: bool,
     pub(super) node_lease: Duration,
     /// The most by which a cold start advances timers.
     pub(super) max_downtime: Duration,
@@ -251,6 +252,7 @@ impl Host {
                 address: address(&self.name),
                 initial_members: self.initial_members.iter().map(seed).collect(),
                 join: self.join.iter().map(|name| address(name)).collect(),
+                rejoin: self.rejoin,
                 disk_threshold: DiskThreshold::default(),
                 jobs_max: self.jobs_max,
                 default_messages_max: 0,

@@ -130,6 +130,7 @@ impl World {
             dir: DataDir::empty(node_id),
             initial_members,
             join,
+            rejoin: false,
             node_lease: self.node_lease,
             max_downtime: NodeSettings::default().max_downtime,
             jobs_max: trellis_types::limits::JOBS_MAX_DEFAULT,

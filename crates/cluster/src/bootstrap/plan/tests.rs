@@ -40,6 +40,7 @@ fn empty_node(name: &str, cluster: Option<ClusterId>) -> HelloResponse {
         removed: false,
         duplicate: None,
         awaited_members: Vec::new(),
+        founding_obstacle: None,
     }
 }
 
@@ -80,6 +81,7 @@ fn round(bound_cluster: Option<ClusterId>, received: Vec<HelloResponse>) -> Disc
         bound_cluster,
         responses,
         expected_elsewhere: None,
+        founding_obstacle: None,
     }
 }
 
@@ -313,4 +315,31 @@ fn a_node_that_a_restored_cluster_awaits_joins_automatically() {
     };
     let step = unlisted.next_step(&round(None, vec![restored]));
     assert!(matches!(step, BootstrapStep::Wait(_)), "{step:?}");
+}
+
+#[test]
+fn a_survivor_prevents_founding_but_no_replacement() {
+    let sought = |received| DiscoveryRound {
+        founding_obstacle: Some("n3 runs".to_owned()),
+        ..round(None, received)
+    };
+    let empty = || vec![empty_node("n1", None), empty_node("n2", None)];
+    for name in ["n0", "n1"] {
+        let step = config(name).next_step(&sought(empty()));
+        assert_eq!(wait_reason(step), "n3 runs");
+    }
+
+    // The survivor reaches only n2.
+    let mut received = empty();
+    received[1].founding_obstacle = Some("n3 runs".to_owned());
+    let step = config("n0").next_step(&round(None, received));
+    assert_eq!(wait_reason(step), "n3 runs");
+
+    let replacement = BootstrapConfig {
+        id: NodeId(999),
+        ..config("n0")
+    };
+    let member = member_response("n1", &["n0", "n1", "n2"]);
+    let step = replacement.next_step(&sought(vec![member]));
+    assert!(matches!(step, BootstrapStep::Join { .. }), "{step:?}");
 }

@@ -64,6 +64,7 @@ fn response(from: u64) -> HelloResponse {
         removed: false,
         duplicate: None,
         awaited_members: Vec::new(),
+        founding_obstacle: None,
     }
 }
 
