@@ -83,6 +83,8 @@ pub enum WarningKind {
     JobsStranded,
     /// Another cluster serves the same jobs.
     SplitBrain,
+    /// The node is a cluster of its own, and a node that it lists belongs to another.
+    SeparateClusters,
 }
 
 impl WarningKind {
@@ -100,6 +102,7 @@ impl WarningKind {
             Self::ShardsAwaited => "shards_awaited",
             Self::JobsStranded => "jobs_stranded",
             Self::SplitBrain => "split_brain",
+            Self::SeparateClusters => "separate_clusters",
         }
     }
 }

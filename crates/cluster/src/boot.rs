@@ -16,7 +16,7 @@ use crate::{
     BootError, ClusterContext, ClusterHandle, DataPlaneControl, Disk, Identity, IdentityChange,
     MemberSettings,
     assessment::{self_check::probe_periodically, state::AssessmentState},
-    bootstrap::{plan::BootstrapConfig, replacement::await_initial_members},
+    bootstrap::{alone, plan::BootstrapConfig, replacement::await_initial_members},
     context::format_cluster_id,
     election::{handover::hand_over_while_faulty, task::control_campaigns},
     fault_state::FaultState,
@@ -111,6 +111,7 @@ pub async fn create_context(
         faults: FaultState::new(quarantined),
         replaced_by: OnceLock::new(),
         fork_warning: Mutex::new(None),
+        separate_cluster: Mutex::new(None),
         bind_lock: tokio::sync::Mutex::new(()),
         bound_or_invited: Notify::new(),
         invited_via: Mutex::new(Vec::new()),
@@ -168,6 +169,7 @@ pub fn start_tasks(
                 context.stop(reason);
                 return;
             }
+            alone::check_at_start(&context).await;
             start_data_plane();
             tokio::join!(
                 report_periodically(context.clone(), consensus.clone()),
@@ -179,6 +181,7 @@ pub fn start_tasks(
                 watch_duplicates(context.clone()),
                 hand_over_while_faulty(context.clone(), consensus.clone()),
                 await_initial_members(context.clone()),
+                alone::watch_listed_nodes(context.clone()),
                 probe_periodically(context.clone()),
                 member_task,
                 watch_for_removal(context, consensus),

@@ -94,6 +94,8 @@ pub struct ClusterContext {
     /// The latest warning that two clusters with the same jobs are both serving, and when it
     /// was logged.
     pub(crate) fork_warning: Mutex<Option<(Instant, String)>>,
+    /// The cause of the warning `separate_clusters`, while it applies.
+    pub(crate) separate_cluster: Mutex<Option<String>>,
     /// Serializes binding and unbinding.
     pub(crate) bind_lock: tokio::sync::Mutex<()>,
     /// Wakes the startup task when the node is bound or invited.

@@ -64,8 +64,12 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// quota, they depend only on a majority of disks, even if this node's own disk is fuller.
     fn set_write_budget(&self, bytes: u64);
 
-    /// Whether this node replies `DRAINING` to the puts of its own clients (SIGUSR1).
+    /// Whether this node replies `DRAINING` to the puts of its own clients (drain mode).
     fn refuses_puts(&self) -> bool;
+
+    /// Sets whether this node is in drain mode because puts belong in another cluster that it
+    /// lists. This does not end the drain mode that SIGUSR1 has started.
+    fn set_outranked(&self, is_outranked: bool);
 
     /// The longest time without contact with a leader during which this node is still ready.
     fn ready_contact_age_max(&self) -> Duration;

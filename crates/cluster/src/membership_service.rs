@@ -14,7 +14,7 @@ use trellis_types::{Epoch, NodeId};
 use crate::{
     ClusterContext, ClusterHandle,
     assessment::{current, guard, self_check},
-    bootstrap::{replacement, siblings},
+    bootstrap::{alone, replacement, siblings},
     context::format_cluster_id,
     convert,
     election::poll::answer_poll,
@@ -130,6 +130,7 @@ impl MembershipService {
             draining: context.is_draining(),
             scrub: rebuild_source::answer(context, request.scrub_age_max_ms),
             founding_obstacle: missing::founding_obstacle(context),
+            total_jobs: alone::total_jobs(context),
         }))
     }
 

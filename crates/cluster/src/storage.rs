@@ -42,6 +42,8 @@ pub struct IdentityRecord {
     pub awaits_initial_members: bool,
     /// The cluster that this one replaced, if it was created by a restore or recovery.
     pub replaced_cluster: Option<ClusterId>,
+    /// Whether the node has recorded a run in which its configuration listed no other node.
+    pub has_run_without_peers: bool,
 }
 
 /// A change to an [`IdentityRecord`].
@@ -59,6 +61,8 @@ pub enum IdentityChange {
     FormerAddress(Option<String>),
     /// Clears [`IdentityRecord::awaits_initial_members`].
     InitialMembersJoined,
+    /// Sets [`IdentityRecord::has_run_without_peers`].
+    RanWithoutPeers,
 }
 
 /// What a node's storage knows about its scrubs.

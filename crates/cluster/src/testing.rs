@@ -67,6 +67,7 @@ impl Identity for MemoryIdentity {
             IdentityChange::Name(name) => record.name = name,
             IdentityChange::FormerAddress(address) => record.former_address = address,
             IdentityChange::InitialMembersJoined => record.awaits_initial_members = false,
+            IdentityChange::RanWithoutPeers => record.has_run_without_peers = true,
         }
         Ok(record.clone())
     }

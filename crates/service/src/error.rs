@@ -22,7 +22,7 @@ pub fn command_problem(error: impl Into<CommandError>) -> Problem {
         ),
         CommandError::Draining => Problem::new(
             Code::NotServing,
-            "this node refuses new messages (SIGUSR1): send the message to another node",
+            "this node refuses new messages (SIGUSR1, or the warning separate_clusters): send the message to another node",
         ),
         CommandError::Contended => Problem::new(
             Code::Conflict,

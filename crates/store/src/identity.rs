@@ -42,6 +42,9 @@ pub struct StoredIdentity {
     pub last_location: Vec<String>,
     /// The node's cluster before [`crate::bind_copy`] changed it, until the node runs again.
     pub unbound_from: Option<ClusterId>,
+    /// Whether the node has run with a configuration that listed no other node. Releases before
+    /// 0.9.0 do not record this, and drop the record.
+    pub has_run_without_peers: bool,
 }
 
 /// The protobuf encoding of [`StoredIdentity`].
@@ -75,6 +78,8 @@ struct IdentityRecord {
     /// Encoded like `cluster`.
     #[prost(bytes = "vec", tag = "11")]
     unbound_from: Vec<u8>,
+    #[prost(bool, tag = "12")]
+    has_run_without_peers: bool,
 }
 
 const VALUE_NAME: &str = "identity";
@@ -124,6 +129,7 @@ impl IdentityStore {
                     replaced_cluster: None,
                     last_location: Vec::new(),
                     unbound_from: None,
+                    has_run_without_peers: false,
                 };
                 write(engine.as_ref(), &generated).map_err(to_open_error)?;
                 generated
@@ -243,6 +249,12 @@ impl IdentityStore {
             .map(drop)
     }
 
+    /// Sets [`StoredIdentity::has_run_without_peers`].
+    pub fn record_run_without_peers(&self) -> io::Result<()> {
+        self.update(|identity| identity.has_run_without_peers = true)
+            .map(drop)
+    }
+
     fn update(&self, modify: impl FnOnce(&mut StoredIdentity)) -> io::Result<StoredIdentity> {
         self.state.failure.check()?;
         let mut current = self.state.current.lock();
@@ -299,6 +311,7 @@ fn encode(identity: &StoredIdentity) -> Vec<u8> {
         maintains_clock_file: true,
         last_location: identity.last_location.clone(),
         unbound_from: bytes(identity.unbound_from),
+        has_run_without_peers: identity.has_run_without_peers,
     }
     .encode_to_vec()
 }
@@ -326,6 +339,7 @@ fn decode(raw: &[u8]) -> io::Result<StoredIdentity> {
         replaced_cluster: cluster(&record.replaced_cluster)?,
         last_location: record.last_location,
         unbound_from: cluster(&record.unbound_from)?,
+        has_run_without_peers: record.has_run_without_peers,
     })
 }
 

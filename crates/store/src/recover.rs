@@ -216,6 +216,7 @@ impl OfflineReplica {
             replaced_cluster: self.identity.cluster,
             admits_initial_members: true,
             unbound_from: None,
+            has_run_without_peers: false,
             ..self.identity.clone()
         };
         let frames =

@@ -232,8 +232,11 @@ fn parse(body: serde_json::Value) -> Result<Option<StatusSummary>, Failure> {
 
 /// Awaited members do not fail the check, because on Kubernetes an upgrade is what starts them.
 /// A split brain does, because a node of a replaced cluster may refuse to start again.
+/// Separate clusters do, because no other node would serve the jobs of the one that restarts.
 fn prevents_restart(warning: &Warning) -> bool {
-    warning.is(WarningKind::ReloadFailed) || warning.is(WarningKind::SplitBrain)
+    warning.is(WarningKind::ReloadFailed)
+        || warning.is(WarningKind::SplitBrain)
+        || warning.is(WarningKind::SeparateClusters)
 }
 
 /// Returns why the nodes should not be restarted. A tolerance of 0 is no reason by itself, because
@@ -483,6 +486,7 @@ mod tests {
     fn a_warning_either_fails_the_check_or_is_printed() {
         for (kind, fails) in [
             (WarningKind::ReloadFailed, true),
+            (WarningKind::SeparateClusters, true),
             (WarningKind::MembersAwaited, false),
             (WarningKind::ClockDiffers, false),
         ] {

@@ -86,6 +86,7 @@ pub(super) fn own_warnings(context: &ClusterContext) -> Vec<Warning> {
             fork_next_step(),
         ));
     }
+    warnings.extend(alone::separate_clusters_warning(context));
     let awaited = awaited_members(context).join(", ");
     if awaited.is_empty() {
         warnings.extend(alone::warning(context));

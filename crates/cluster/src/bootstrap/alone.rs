@@ -2,11 +2,148 @@
 //!
 //! That happens if it was first started without them, because only a node without a log reads those
 //! settings. Its jobs then have no second copy, and workers of the other nodes do not see them.
+//!
+//! Such a node keeps asking the listed nodes for their clusters, and refuses puts while one of them
+//! outranks its own. It never joins that cluster by itself, because even without jobs it can hold
+//! tokens, schedules and issued IDs. See ADR 0055.
 
+use std::{cmp::Reverse, sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use tokio::time::sleep;
+use tracing::{info, warn};
 use trellis_api::assessment::{Warning, WarningKind};
-use trellis_types::manual_link;
+use trellis_rpc::pb;
+use trellis_types::{NodeId, manual_link};
 
-use crate::ClusterContext;
+use super::ancestry::Ancestry;
+use crate::{
+    ClusterContext, IdentityChange, convert, peer_client, startup::requests::REQUEST_TIMEOUT,
+};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Decides which of several clusters accepts puts: the greatest. The fields are in order of
+/// importance.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    has_several_members: bool,
+    /// `None` for a release that does not report it, which ranks below any number.
+    total_jobs: Option<u64>,
+    name: Reverse<String>,
+    node: NodeId,
+}
+
+/// The number of jobs ever put into this node's cluster.
+pub(crate) fn total_jobs(context: &ClusterContext) -> Option<u64> {
+    let consensus = context.consensus.get()?;
+    Some(consensus.with_machine(|machine| machine.server().total_jobs))
+}
+
+/// Runs before the node accepts its first client. Without a list of other nodes, it records that
+/// fact. With one, it decides whether to refuse puts.
+pub(crate) async fn check_at_start(context: &ClusterContext) {
+    if !context.bootstrap.is_alone() {
+        compare_with_listed(context).await;
+    } else if !context.identity.get().has_run_without_peers
+        && let Err(error) = context
+            .update_identity(IdentityChange::RanWithoutPeers)
+            .await
+    {
+        warn!(%error, "cannot record that this node runs without peers");
+    }
+}
+
+/// Repeats the comparison for as long as this node is alone, although it lists others.
+pub(crate) async fn watch_listed_nodes(context: Arc<ClusterContext>) {
+    while compare_with_listed(&context).await {
+        sleep(PROBE_INTERVAL).await;
+    }
+}
+
+/// Updates the warning and the refusal of puts. Returns whether this node is still alone, although
+/// it lists others.
+async fn compare_with_listed(context: &ClusterContext) -> bool {
+    if context.bootstrap.is_alone() || !has_always_been_alone(context) {
+        set_verdict(context, None, false);
+        return false;
+    }
+    // This is read before the replies. If two busy nodes are level, both then refuse for a round,
+    // instead of each finding itself ahead.
+    let own = Rank {
+        has_several_members: false,
+        total_jobs: total_jobs(context),
+        name: Reverse(context.name().to_owned()),
+        node: context.id(),
+    };
+    let addresses = context.bootstrap.addresses();
+    let calls = addresses.iter().map(|address| rank_at(context, address));
+    let Some(best) = join_all(calls).await.into_iter().flatten().max() else {
+        set_verdict(context, None, false);
+        return true;
+    };
+    // A node that was already in this state before an upgrade may have producers that rely on it.
+    let refuses_puts = best > own && context.identity.get().has_run_without_peers;
+    let Reverse(name) = best.name;
+    let mut cause = format!(
+        "this node is a cluster of its own, and {name}, which its configuration lists, belongs to another"
+    );
+    if refuses_puts {
+        cause.push_str("; this node refuses puts");
+    }
+    set_verdict(context, Some(cause), refuses_puts);
+    true
+}
+
+/// Returns the rank of the cluster at `address`, if an unrelated one answers there.
+async fn rank_at(context: &ClusterContext, address: &str) -> Option<Rank> {
+    let anyone = NodeId::default();
+    let request = pb::HelloRequest::default();
+    let call = peer_client::hello(&context.peers, anyone, address, REQUEST_TIMEOUT, request);
+    let reply = call.await.ok()?;
+    let own = Ancestry::from_request(&context.hello_request(anyone))?;
+    let other = Ancestry::from_reply(&reply)?;
+    // A cluster with the same jobs is a matter for `siblings` and `replacement`.
+    if !reply.has_log || own.cluster == other.cluster || own.conflicts_with(&other) {
+        return None;
+    }
+    let total_jobs = reply.total_jobs;
+    let response = convert::decode_hello(reply);
+    Some(Rank {
+        has_several_members: response.membership.members.len() > 1,
+        total_jobs,
+        name: Reverse(response.name),
+        node: response.from,
+    })
+}
+
+fn set_verdict(context: &ClusterContext, cause: Option<String>, refuses_puts: bool) {
+    let before = std::mem::replace(&mut *context.separate_cluster.lock(), cause.clone());
+    if before == cause {
+        return;
+    }
+    if let Some(data_plane) = context.data_plane.get() {
+        data_plane.set_outranked(refuses_puts);
+    }
+    match separate_clusters_warning(context) {
+        Some(warning) => warn!("{}; {}", warning.cause, warning.next_step),
+        None => info!("no listed node answers for another cluster any more"),
+    }
+}
+
+/// Returns a warning while a listed node answers for another cluster.
+pub(crate) fn separate_clusters_warning(context: &ClusterContext) -> Option<Warning> {
+    let cause = context.separate_cluster.lock().clone()?;
+    Some(Warning::new(
+        WarningKind::SeparateClusters,
+        cause,
+        format!(
+            "keep one cluster, and move the other nodes and their jobs to it; if they are meant to be separate, \
+             correct initial_members and join ({})",
+            manual_link("docs/runbooks/TrellisWarning.md#separate_clusters")
+        ),
+    ))
+}
 
 pub(crate) fn warning(context: &ClusterContext) -> Option<Warning> {
     let seeds = context.bootstrap.initial_members.iter();
@@ -39,4 +176,27 @@ fn has_always_been_alone(context: &ClusterContext) -> bool {
         && context.consensus.get().is_some_and(|consensus| {
             consensus.with_machine(|machine| machine.incarnations().all(|found| found.node == own))
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_outrank_jobs_and_jobs_outrank_the_first_name() {
+        let rank = |has_several_members, total_jobs, name: &str| Rank {
+            has_several_members,
+            total_jobs,
+            name: Reverse(name.to_owned()),
+            node: NodeId(1),
+        };
+        let ascending = [
+            rank(false, None, "a"),
+            rank(false, Some(0), "b"),
+            rank(false, Some(0), "a"),
+            rank(false, Some(9), "c"),
+            rank(true, None, "d"),
+        ];
+        assert!(ascending.is_sorted());
+    }
 }

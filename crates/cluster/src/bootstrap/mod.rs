@@ -3,7 +3,7 @@
 //! `plan` decides and `task` carries out its steps, also for a node that replaces a dead one.
 //! `replacement` concerns something else: a whole cluster that a restore or recovery has created in
 //! place of another. `siblings` looks for a second such cluster, and `ancestry` decides between
-//! them.
+//! them. `alone` handles a node that formed its own cluster before it was told of the others.
 
 pub(crate) mod alone;
 mod ancestry;

@@ -65,6 +65,7 @@ impl DataPlaneControl for BlockRecorder {
     }
     fn request_padding(&self, _: Vec<NodeId>) {}
     fn set_slow(&self, _: bool) {}
+    fn set_outranked(&self, _: bool) {}
     fn clock_report(&self) -> pb::Clock {
         pb::Clock::default()
     }

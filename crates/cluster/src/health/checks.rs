@@ -261,7 +261,10 @@ fn puts_check(
         ok: true,
         found: match refused {
             Some(reason) => format!("{CHECK_REFUSED} {reason}"),
-            None if is_refused_here => format!("{CHECK_REFUSED} this node has received SIGUSR1"),
+            None if is_refused_here => match context.separate_cluster.lock().clone() {
+                Some(cause) => format!("{CHECK_REFUSED} {cause}"),
+                None => format!("{CHECK_REFUSED} this node has received SIGUSR1"),
+            },
             None if is_draining && is_serving => {
                 "accepted from connected clients until the drain ends".to_owned()
             }

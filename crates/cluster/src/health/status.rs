@@ -98,7 +98,7 @@ pub struct Status {
     pub job_bytes: u64,
     /// The cluster time of the last applied entry, in milliseconds.
     pub time_ms: u64,
-    /// Whether this node refuses the puts of its own clients (SIGUSR1).
+    /// Whether this node refuses the puts of its own clients (drain mode).
     pub puts_refused_here: bool,
     /// Whether all nodes refuse puts, for lack of disk space or memory.
     pub puts_refused: bool,

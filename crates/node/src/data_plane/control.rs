@@ -104,6 +104,11 @@ impl DataPlaneControl for DataPlane {
         self.is_in_drain_mode()
     }
 
+    fn set_outranked(&self, is_outranked: bool) {
+        self.0
+            .with_sessions(|sessions| sessions.is_outranked = is_outranked);
+    }
+
     fn ready_contact_age_max(&self) -> Duration {
         self.0.settings.ready_within()
     }

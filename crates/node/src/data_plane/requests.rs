@@ -52,9 +52,9 @@ impl DataPlane {
         Ok(())
     }
 
-    /// Whether this node refuses the new jobs of its own clients (SIGUSR1), for any group.
+    /// Whether this node refuses the new jobs of its own clients, for any group.
     pub fn is_in_drain_mode(&self) -> bool {
-        self.0.with_sessions(|sessions| sessions.drain_mode)
+        self.0.with_sessions(|sessions| sessions.is_in_drain_mode())
     }
 
     /// Resolves when a forwarded pull that starts now should stop waiting, so that its

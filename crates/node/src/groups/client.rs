@@ -144,10 +144,9 @@ impl RouterTask {
                 drain = None;
                 drain_guard = Some(self.data_plane.drain_guard());
             }
-            let (drain_mode, dismissed_at) = self
-                .data_plane
-                .0
-                .with_sessions(|sessions| (sessions.drain_mode, sessions.dismissed_at(self.id)));
+            let (drain_mode, dismissed_at) = self.data_plane.0.with_sessions(|sessions| {
+                (sessions.is_in_drain_mode(), sessions.dismissed_at(self.id))
+            });
             self.router.draining = drain_mode;
             self.router.down_groups = self.data_plane.0.sharding.outages.down_groups();
             let next_check = dismissed_at

@@ -470,6 +470,7 @@ impl Clone for ModelSessionTable {
             failed_pulls: old.failed_pulls.clone(),
             undelivered_message_queues: old.undelivered_message_queues.clone(),
             drain_mode: old.drain_mode,
+            is_outranked: old.is_outranked,
             puts_refused: old.puts_refused,
             shutting_down: old.shutting_down,
             drain: old.drain,

@@ -63,6 +63,8 @@ pub(crate) struct SessionTable {
     /// beanstalkd's drain mode (SIGUSR1), in which puts get `DRAINING`. It is independent of
     /// `drain`.
     pub(crate) drain_mode: bool,
+    /// Has the effect of `drain_mode`, while puts belong in another cluster that this node lists.
+    pub(crate) is_outranked: bool,
     /// A copy of the replicated flag that makes all nodes refuse puts while disk space is low.
     pub(crate) puts_refused: bool,
     /// No new sessions are accepted, and each existing one closes once its submitted commands are
@@ -109,6 +111,11 @@ pub(crate) struct SessionTable {
 }
 
 impl SessionTable {
+    /// Whether the puts of this node's own clients get `DRAINING`, for either reason.
+    pub(crate) fn is_in_drain_mode(&self) -> bool {
+        self.drain_mode || self.is_outranked
+    }
+
     pub(crate) fn new(budget: Budget, commit_timeout: Duration, connections_max: usize) -> Self {
         Self {
             phase: Phase::Fenced,
@@ -122,6 +129,7 @@ impl SessionTable {
             failed_pulls: FailedPulls::default(),
             undelivered_message_queues: BTreeSet::new(),
             drain_mode: false,
+            is_outranked: false,
             puts_refused: false,
             shutting_down: false,
             drain: None,
@@ -384,7 +392,7 @@ impl SessionTable {
             reads: &mut self.effects.reads,
             held_jobs: &self.held_jobs,
             metrics: &self.metrics,
-            drain_mode: self.drain_mode,
+            drain_mode: self.drain_mode || self.is_outranked,
             puts_refused: self.puts_refused,
             now,
             timeout_cutoff,

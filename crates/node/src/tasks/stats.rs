@@ -191,7 +191,7 @@ impl ClusterCounters {
             },
             counters: self.counters,
             body_bytes_max: context.settings.body_bytes_max,
-            draining: context.with_sessions(|sessions| sessions.drain_mode),
+            draining: context.with_sessions(|sessions| sessions.is_in_drain_mode()),
             uptime_seconds: time::since(context.started_at).as_secs(),
             node: name(context.node_id).unwrap_or_else(|| context.node_id.to_string()),
             leader: leader.and_then(name),

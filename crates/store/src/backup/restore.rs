@@ -169,6 +169,7 @@ fn unpack<R: Read>(
         replaced_cluster: source_cluster(&header),
         last_location: Vec::new(),
         unbound_from: None,
+        has_run_without_peers: false,
     };
     let mut finish = || {
         state.finish(&mut machine, &header)?;

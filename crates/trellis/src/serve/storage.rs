@@ -35,6 +35,7 @@ impl Identity for DiskIdentity {
             former_address: stored.former_address,
             awaits_initial_members: stored.admits_initial_members,
             replaced_cluster: stored.replaced_cluster,
+            has_run_without_peers: stored.has_run_without_peers,
         }
     }
 
@@ -53,6 +54,7 @@ impl Identity for DiskIdentity {
             IdentityChange::Name(name) => self.0.set_name(&name)?,
             IdentityChange::FormerAddress(address) => self.0.set_former_address(address)?,
             IdentityChange::InitialMembersJoined => self.0.stop_admitting_members()?,
+            IdentityChange::RanWithoutPeers => self.0.record_run_without_peers()?,
         }
         Ok(self.get())
     }

@@ -254,7 +254,7 @@ pub(super) fn add_capacity(metrics: &mut Metrics, status: &Status) {
 fn add_local_capacity(metrics: &mut Metrics, status: &Status) {
     metrics.gauge(
         "puts_refused_here",
-        "Whether this node refuses puts from its own clients (SIGUSR1)",
+        "Whether this node refuses puts from its own clients (drain mode)",
         status.puts_refused_here,
     );
     metrics.gauge(

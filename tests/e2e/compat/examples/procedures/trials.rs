@@ -7,7 +7,8 @@ use super::{
     with_machines,
 };
 
-const WARNS: &str = "trellis upgrade check 2>&1 | grep 'members_awaited.*has always been alone'";
+const WARNS: &str = "trellis status --json | grep 'has always been alone'";
+const FAILS_CHECK: &str = "trellis upgrade check 2>&1 | grep separate_clusters";
 
 #[test]
 fn three_clusters_of_one_warn_and_are_joined_with_their_jobs() {
@@ -24,7 +25,8 @@ fn three_clusters_of_one_warn_and_are_joined_with_their_jobs() {
             machine.configure(&machines.each_ref());
             machine.start();
             machine.repeat(WARNS);
-            machine.run("trellis upgrade check");
+            machine.repeat(FAILS_CHECK);
+            machine.run("! trellis upgrade check");
         }
 
         let [first, others @ ..] = &machines;
