@@ -106,6 +106,8 @@ struct HostState {
     powered: bool,
     /// Whether the packets that the process sends are dropped. Set when it fail-stops or exits.
     muted: bool,
+    /// Whether the host fails to resolve names. It still accepts connections.
+    has_no_dns: bool,
     listeners: BTreeMap<Port, mpsc::UnboundedSender<Socket>>,
 }
 
@@ -392,6 +394,11 @@ impl Net {
         state.names.insert(name.to_owned(), host);
     }
 
+    /// Makes the host fail to resolve any name from now on.
+    pub(super) fn break_dns(&self, host: HostId) {
+        self.0.lock().hosts.entry(host).or_default().has_no_dns = true;
+    }
+
     /// Drops all packets that the host's process sends from now on.
     pub(super) fn mute(&self, host: HostId) {
         self.0.lock().hosts.entry(host).or_default().muted = true;
@@ -447,7 +454,8 @@ impl Net {
     ) -> oneshot::Receiver<io::Result<Socket>> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.0.lock();
-        let Some(to) = state.names.get(name).copied() else {
+        let has_no_dns = state.hosts.get(&from).is_some_and(|host| host.has_no_dns);
+        let (Some(to), false) = (state.names.get(name).copied(), has_no_dns) else {
             drop(sender.send(Err(io::ErrorKind::NotFound.into())));
             return receiver;
         };

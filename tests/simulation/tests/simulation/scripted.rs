@@ -76,3 +76,13 @@ fn a_stop_hides_no_message_of_a_slow_forwarded_pull() {
 fn a_stop_waits_until_a_response_is_sent() {
     scripted::a_stop_waits_until_a_response_is_sent();
 }
+
+#[test]
+fn empty_founders_form_no_cluster_beside_survivors() {
+    scripted::empty_founders_form_no_cluster_beside_survivors();
+}
+
+#[test]
+fn of_nodes_that_first_ran_alone_only_one_accepts_puts() {
+    scripted::of_nodes_that_first_ran_alone_only_one_accepts_puts();
+}

@@ -7,7 +7,7 @@ use super::{
     with_machines,
 };
 
-const WARNS: &str = "trellis status --json | grep 'has always been alone'";
+const WARNS: &str = "trellis upgrade check 2>&1 | grep 'members_awaited.*has always been alone'";
 const FAILS_CHECK: &str = "trellis upgrade check 2>&1 | grep separate_clusters";
 
 #[test]

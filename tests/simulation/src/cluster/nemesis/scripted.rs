@@ -21,6 +21,10 @@ pub use self::clients::{
     forwarded_requests_leave_a_node_that_has_lost_its_majority,
     only_a_client_with_a_job_prolongs_a_drain_with_shards,
 };
+pub use self::founders::{
+    empty_founders_form_no_cluster_beside_survivors,
+    of_nodes_that_first_ran_alone_only_one_accepts_puts,
+};
 pub use self::maintenance::{
     a_damaged_leader_hands_over_only_to_an_intact_voter,
     a_new_cluster_serves_without_a_member_that_has_never_reported,
@@ -38,6 +42,7 @@ use super::{
 };
 
 mod clients;
+mod founders;
 mod maintenance;
 
 /// How long a test waits for nodes to become ready or reach another expected state.

@@ -1,0 +1,203 @@
+//! Tests that no second cluster serves beside the first.
+
+use std::sync::Arc;
+
+use rand::RngExt;
+use trellis_checker::{
+    history::{Body, Call, Reply},
+    workload::Profile,
+};
+use trellis_cluster::{Identity as _, IdentityChange, testing::MemoryIdentity};
+use trellis_testkit::recording::request_once;
+use trellis_types::{Priority, Seconds};
+
+use super::{READY_TIMEOUT_MS, three_node_world, wait_until_all_ready};
+use crate::cluster::world::World;
+
+const FOUNDERS: [usize; 3] = [0, 1, 2];
+const SURVIVORS: [usize; 2] = [3, 4];
+
+/// Longer than a survivor's hello counts, so that each round needs new evidence.
+const ROUND_MS: u64 = 7_000;
+
+/// What happens to the survivors while the founders are empty.
+#[derive(Clone, Copy, Debug)]
+enum SurvivorFault {
+    /// They keep running, without a leader.
+    None,
+    /// They restart, and wait for a majority in their handshake.
+    Restart,
+    /// They cannot call the founders, who must ask them instead.
+    NoDns,
+    /// They can call only a founder that does not initialize the cluster.
+    Partition,
+}
+
+#[track_caller]
+fn wait_for(world: &mut World, condition: impl FnMut(&mut World) -> bool) {
+    let holds = world.run_until(READY_TIMEOUT_MS, condition);
+    assert!(holds, "{}", world.describe_nodes());
+}
+
+fn accepts_put(world: &mut World, host: usize) -> bool {
+    let put = Call::Put {
+        tube: Profile::paced_tube(),
+        priority: Priority(0),
+        delay: Seconds(0),
+        ttr: Seconds(60),
+        body: Body::generate("founders", 16),
+    };
+    let request = world.spawn_client(request_once(world.clients.clone(), 0, host, put));
+    let reply = world.join(READY_TIMEOUT_MS, request).flatten();
+    matches!(reply.expect("a reply"), Reply::Inserted { .. })
+}
+
+/// Starts three founders, adds two members, and puts one job.
+fn grown_cluster(seed: u64) -> World {
+    let mut world = three_node_world(seed);
+    for host in FOUNDERS {
+        world.start(host);
+    }
+    for host in SURVIVORS {
+        let join = world.clients.nodes.clone();
+        world.add_host(&format!("trellis-{host}"), Vec::new(), join);
+        world.start(host);
+        wait_until_all_ready(&mut world);
+    }
+    assert!(accepts_put(&mut world, 0));
+    world
+}
+
+/// The founders lose their disks and keep crashing, until the operator stops the survivors.
+pub fn empty_founders_form_no_cluster_beside_survivors() {
+    trellis_consensus::run_blocking_inline();
+    let faults = [
+        SurvivorFault::None,
+        SurvivorFault::Restart,
+        SurvivorFault::NoDns,
+        SurvivorFault::Partition,
+    ];
+    for (seed, fault) in (1..=8).zip(faults.into_iter().cycle()) {
+        let mut world = grown_cluster(seed);
+        for host in FOUNDERS {
+            world.kill(host, true, 0);
+            world.wipe(host);
+            world.hosts[host].rejoin = matches!(fault, SurvivorFault::NoDns);
+        }
+        for host in SURVIVORS {
+            let id = world.hosts[host].id;
+            match fault {
+                SurvivorFault::None => {}
+                SurvivorFault::Restart => {
+                    world.kill(host, true, 0);
+                    world.start(host);
+                }
+                SurvivorFault::NoDns => world.net.break_dns(id),
+                SurvivorFault::Partition => {
+                    world.net.cut(id, world.hosts[0].id);
+                    world.net.cut(id, world.hosts[1].id);
+                }
+            }
+        }
+        world.run_until(ROUND_MS, |_| false);
+
+        for _ in 0..3 {
+            for host in FOUNDERS {
+                if world.random.random_bool(0.5) {
+                    world.kill(host, true, 0);
+                }
+                world.start(host);
+            }
+            let has_bound = world.run_until(ROUND_MS, |world| {
+                let mut founders = world.hosts[..FOUNDERS.len()].iter();
+                founders.any(|host| host.dir.identity.get().cluster.is_some())
+            });
+            let nodes = world.describe_nodes();
+            assert!(!has_bound, "seed {seed}, {fault:?}\n{nodes}");
+            let reason = world.hosts[0].status().and_then(|status| status.waits_for);
+            let names_recovery = reason.is_some_and(|text| text.contains("trellis recover"));
+            assert!(names_recovery, "seed {seed}, {fault:?}\n{nodes}");
+        }
+
+        for host in SURVIVORS {
+            world.kill(host, true, 0);
+        }
+        wait_for(&mut world, |world| {
+            FOUNDERS.iter().all(|host| world.hosts[*host].is_ready())
+        });
+        assert_eq!(world.violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
+
+/// Waits until the running hosts are ready, and exactly `expected` refuse puts.
+#[track_caller]
+fn wait_until_refusing(world: &mut World, expected: &[usize]) {
+    wait_for(world, |world| {
+        world.running_hosts().into_iter().all(|host| {
+            world.hosts[host].status().is_some_and(|status| {
+                status.ready && status.puts_refused_here == expected.contains(&host)
+            })
+        })
+    });
+}
+
+/// Removes what 0.8.0 does not record from the identity of a host without a process.
+fn make_identity_old(world: &mut World, host: usize) {
+    let record = world.hosts[host].dir.identity.get();
+    let old = MemoryIdentity::new(record.node);
+    let bind = IdentityChange::Bind(record.cluster.expect("a cluster"));
+    old.update(bind).expect("an unbound node");
+    for _ in 0..record.epoch.0 {
+        old.update(IdentityChange::NextEpoch).expect("an epoch");
+    }
+    world.hosts[host].dir.identity = Arc::new(old);
+}
+
+/// Three machines run alone, and then get the full list. Only the second has had a job.
+pub fn of_nodes_that_first_ran_alone_only_one_accepts_puts() {
+    trellis_consensus::run_blocking_inline();
+    let mut world = three_node_world(1);
+    for host in FOUNDERS {
+        world.hosts[host].initial_members.clear();
+        world.start(host);
+    }
+    wait_until_all_ready(&mut world);
+    assert!(accepts_put(&mut world, 1));
+    for host in FOUNDERS {
+        world.kill(host, true, 0);
+        world.hosts[host].initial_members = world.clients.nodes.clone();
+        world.start(host);
+    }
+    wait_until_refusing(&mut world, &[0, 2]);
+    for host in FOUNDERS {
+        assert_eq!(accepts_put(&mut world, host), host == 1, "host {host}");
+    }
+
+    // A restart must not open a gap in the refusal.
+    world.kill(0, true, 0);
+    world.start(0);
+    wait_for(&mut world, |world| world.hosts[0].is_ready());
+    assert!(!accepts_put(&mut world, 0));
+
+    // An address at which nothing answers stops no puts.
+    world.kill(1, false, 0);
+    wait_until_refusing(&mut world, &[2]);
+    assert!(accepts_put(&mut world, 0));
+    world.start(1);
+    wait_until_refusing(&mut world, &[0, 2]);
+
+    // An upgrade stops no puts either.
+    world.kill(2, true, 0);
+    make_identity_old(&mut world, 2);
+    world.start(2);
+    wait_until_refusing(&mut world, &[0]);
+    wait_for(&mut world, |world| {
+        world.hosts.iter().all(|host| {
+            host.status().is_some_and(|status| {
+                let mut warnings = status.assessment.warnings.iter();
+                warnings.any(|warning| warning.name == "separate_clusters")
+            })
+        })
+    });
+    assert_eq!(world.violations, Vec::<String>::new());
+}
