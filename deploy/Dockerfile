@@ -44,9 +44,10 @@ USER 65532:65532
 # WORKDIR creates a directory for that user, so that a new volume mounted there is writable. beanstalkd's images use /data.
 WORKDIR /data
 WORKDIR /var/lib/trellis
-# Arguments replace CMD, and with it the configuration file. TRELLIS_CONFIG would give such a command another name and data
-# directory than it had, and TRELLIS_LISTEN would override a mounted file.
+# Arguments replace CMD, and with it the configuration file. These defaults apply either way. TRELLIS_LISTEN and TRELLIS_DATA_DIR
+# would override a mounted file.
 ENV TRELLIS_LISTEN_DEFAULT=0.0.0.0
+ENV TRELLIS_DATA_DIR_DEFAULT=/var/lib/trellis/node
 EXPOSE 11300 11301 11302
 # A node is unhealthy while it catches up or waits for a majority. Do not restart it for that reason.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["/trellis", "health"]

@@ -4,6 +4,7 @@
 //! validates it.
 
 mod error;
+mod image;
 mod layers;
 pub(crate) mod settings;
 mod values;

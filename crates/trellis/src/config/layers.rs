@@ -7,12 +7,16 @@
 //! This module checks only keys and types. [`Settings`](crate::config::settings::Settings) checks
 //! the values and how they relate.
 
-use std::env;
+use std::{env, path::Path};
 
 use toml::{Table, Value};
 use trellis_types::{limits, manual_link};
 
-use super::{Config, ConfigError, values};
+use super::{
+    Config, ConfigError,
+    image::{self, Origin},
+    values,
+};
 use crate::args::ServeArgs;
 
 /// The merged configuration, with the source of each value that was set explicitly.
@@ -71,13 +75,24 @@ pub(crate) fn load(args: &ServeArgs) -> Result<LoadedConfig, ConfigError> {
     };
     let environment = env::vars_os().filter_map(|(name, value)| {
         let name = name.into_string().ok()?;
-        name.starts_with("TRELLIS_")
+        (name.starts_with("TRELLIS_") && name != image::DATA_DIR_VARIABLE)
             .then(|| (name, value.to_string_lossy().into_owned()))
     });
     let flags = args
         .overrides()
         .map_err(|found| ConfigError::new("--set", found, "KEY=VALUE, where KEY is a setting"))?;
-    merge_layers(file, environment.collect(), flags)
+    let file_source = file.as_ref().map(|(source, _)| source.clone());
+    let mut loaded = merge_layers(file, environment.collect(), flags)?;
+    if let Some(image_dir) = env::var_os(image::DATA_DIR_VARIABLE) {
+        let sources = &loaded.sources;
+        let origin = |key: &str| match sources.iter().rfind(|(found, _)| found == key) {
+            None => Origin::Default,
+            Some((_, source)) if Some(source) == file_source.as_ref() => Origin::File,
+            Some(_) => Origin::VariableOrFlag,
+        };
+        image::select_node(&mut loaded.config, Path::new(&image_dir), origin);
+    }
+    Ok(loaded)
 }
 
 /// Merges the layers, which are parameters so that tests can supply them.

@@ -72,3 +72,43 @@ fn the_image_changes_no_listener_that_was_chosen() {
         assert_unchanged(&[("TRELLIS_CONFIG", file)], &[]);
     }
 }
+
+#[test]
+fn arguments_do_not_hide_the_node_in_the_volume() {
+    const VOLUME: &str = "/var/lib/trellis";
+    let read = |path| fs::read_to_string(repository_path(path)).expect("a file of the image");
+    let variable = format!("ENV TRELLIS_DATA_DIR_DEFAULT={VOLUME}/node\n");
+    assert!(read("deploy/Dockerfile").contains(&variable));
+    let image_file = read("deploy/image/etc/trellis/trellis.toml");
+
+    for (existing, with_file, with_flag) in [
+        (&[][..], "node", "node"),
+        (&["node"], "node", "node"),
+        (&["trellis-node"], "trellis-node", "trellis-node"),
+        (&["node", "trellis-node"], "node", "trellis-node"),
+    ] {
+        let directory = temporary_dir().expect("a directory");
+        let volume = directory.path().canonicalize().expect("a path");
+        let text = image_file.replace(VOLUME, volume.to_str().expect("a path"));
+        fs::write(volume.join("image.toml"), text).expect("a file");
+        for name in existing {
+            let dir = volume.join(name);
+            fs::create_dir_all(dir.join("log")).expect("a directory");
+            trellis_store::write_local_name(&dir, "container").expect("a file");
+        }
+        for (flags, expected) in [
+            (["--config", "image.toml"], with_file),
+            (["-z", "1048576"], with_flag),
+            (["-b", "chosen"], "chosen"),
+        ] {
+            let mut command = in_the_image();
+            command.env("TRELLIS_DATA_DIR_DEFAULT", volume.join("node"));
+            let found = settings(command.current_dir(&volume), &flags);
+            let dir = volume.join(found["data_dir"].as_str().expect("a path"));
+            assert_eq!(dir, volume.join(expected), "{existing:?}, {flags:?}");
+            if existing.contains(&expected) {
+                assert_eq!(found["name"].as_str(), Some("container"), "{flags:?}");
+            }
+        }
+    }
+}
