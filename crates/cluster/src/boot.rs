@@ -29,6 +29,7 @@ use crate::{
     slow::task::watch_delays,
     startup::{
         duplicate::watch_duplicates,
+        own_port::check_advertised_port,
         task::{start_participating, watch_feature_level, watch_for_removal},
     },
     upgrade::{serving::await_serving_level, tracker::UpgradeTracker},
@@ -86,6 +87,8 @@ pub async fn create_context(
             join: settings.join.clone(),
         },
         address: settings.address.clone(),
+        listen: settings.listen,
+        port_hint: Mutex::new(None),
         version,
         identity,
         consensus: OnceLock::new(),
@@ -162,6 +165,7 @@ pub fn start_tasks(
     });
     tokio::spawn(run_maintenance(context.clone(), consensus.clone()));
     tokio::spawn(greet_missing_members(context.clone()));
+    tokio::spawn(check_advertised_port(context.clone()));
     tokio::spawn({
         let context = context.clone();
         async move {

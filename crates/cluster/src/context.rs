@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,
+    net::SocketAddr,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -56,6 +57,10 @@ pub struct ClusterContext {
     pub(crate) bootstrap: BootstrapConfig,
     /// This node's peer address, as it should appear in the membership.
     pub(crate) address: String,
+    /// The local address of the peer listener.
+    pub(crate) listen: SocketAddr,
+    /// The operator's message while `address` does not lead to `listen`.
+    pub(crate) port_hint: Mutex<Option<String>>,
     pub(crate) version: String,
     pub consensus: OnceLock<Consensus>,
     pub(crate) data_plane: OnceLock<Arc<dyn DataPlaneControl>>,

@@ -56,6 +56,8 @@ pub struct Cluster {
 /// A simulated machine. Its address and data directory outlive the node that runs on it.
 struct Host {
     address: String,
+    /// The address of the peer listener, which equals `address` unless a test has moved it.
+    listen: String,
     dir: DataDir,
     initial_members: Vec<String>,
     join: Vec<String>,
@@ -151,8 +153,10 @@ impl Cluster {
     fn add_host(&mut self, name: &str, initial_members: Vec<String>, via: &[&str]) {
         let dir = DataDir::empty(self.fresh_id());
         let join = via.iter().map(|via| self.address(via)).collect();
+        let address = free_address();
         let host = Host {
-            address: free_address(),
+            listen: address.clone(),
+            address,
             dir,
             initial_members,
             join,
@@ -180,6 +184,17 @@ impl Cluster {
         self.add_host(name, initial_members, &[]);
         let host = self.host(name);
         (host.dir, host.copy_of) = (copy, Some(original.to_owned()));
+    }
+
+    /// Gives the host's next process a new peer port. It still advertises the old one.
+    pub fn move_listener(&mut self, name: &str) {
+        self.host(name).listen = free_address();
+    }
+
+    /// Makes the host's next process advertise the port on which it listens.
+    pub fn advertise_listener(&mut self, name: &str) {
+        let host = self.host(name);
+        host.address.clone_from(&host.listen);
     }
 
     fn fresh_id(&mut self) -> u64 {
@@ -264,7 +279,7 @@ impl Cluster {
             members: MemberSettings {
                 name: host.copy_of.as_deref().unwrap_or(name).to_owned(),
                 listen: host
-                    .address
+                    .listen
                     .parse()
                     .unwrap_or_else(|error| panic!("{error}")),
                 address: host.address.clone(),

@@ -140,7 +140,13 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
             Some(_) if open => "open".to_owned(),
             Some(data_plane) => match context.faults.level_obstacles.lock().clone() {
                 Some(obstacles) => format!("the feature level must rise first, but {obstacles}"),
-                None => data_plane.closed_reason(),
+                None => {
+                    let reason = data_plane.closed_reason();
+                    match context.port_hint.lock().clone() {
+                        Some(hint) => format!("{reason}; {hint}"),
+                        None => reason,
+                    }
+                }
             },
             None => "closed: the node is starting".to_owned(),
         },

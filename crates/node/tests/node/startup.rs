@@ -190,6 +190,26 @@ fn a_moved_node_rejoins_although_its_old_address_drops_packets() {
 }
 
 #[test]
+fn a_node_with_a_new_port_names_the_setting_with_which_it_rejoins() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    cluster.kill("n3");
+    cluster.move_listener("n3");
+    cluster.start("n3");
+    cluster.wait("n3 names the setting", |cluster| {
+        let reasons = cluster.status("n3").not_ready.concat();
+        reasons.contains("set peer_address").then_some(())
+    });
+
+    cluster.kill("n3");
+    cluster.advertise_listener("n3");
+    cluster.start("n3");
+    cluster.wait_ready(&all);
+}
+
+#[test]
 fn a_directory_of_another_cluster_is_refused_with_both_ids() {
     let all = ["n1", "n2", "n3"];
     let mut cluster = Cluster::with_timers(&all, Timers::Production);
