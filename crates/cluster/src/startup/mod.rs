@@ -4,7 +4,8 @@
 //! `task` runs the checks and `requests` sends their hellos. `hello` detects a removed node or a
 //! stale data directory, and `duplicate` a second process with the same ID. `missing` keeps a
 //! member that has lost its disk from starting a second cluster, with the state in `survivors`.
-//! `own_port` explains an advertised port that leads nowhere. `survey` sends hellos for offline commands.
+//! `own_port` explains an advertised port that leads nowhere. `survey` sends hellos for offline
+//! commands.
 
 pub(crate) mod duplicate;
 pub(crate) mod duplicate_tracker;
