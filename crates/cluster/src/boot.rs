@@ -16,7 +16,7 @@ use crate::{
     BootError, ClusterContext, ClusterHandle, DataPlaneControl, Disk, Identity, IdentityChange,
     MemberSettings,
     assessment::{self_check::probe_periodically, state::AssessmentState},
-    bootstrap::{plan::BootstrapConfig, replacement::await_initial_members},
+    bootstrap::{alone, plan::BootstrapConfig, replacement::await_initial_members},
     context::format_cluster_id,
     election::{handover::hand_over_while_faulty, task::control_campaigns},
     fault_state::FaultState,
@@ -29,6 +29,7 @@ use crate::{
     slow::task::watch_delays,
     startup::{
         duplicate::watch_duplicates,
+        own_port::check_advertised_port,
         task::{start_participating, watch_feature_level, watch_for_removal},
     },
     upgrade::{serving::await_serving_level, tracker::UpgradeTracker},
@@ -86,6 +87,8 @@ pub async fn create_context(
             join: settings.join.clone(),
         },
         address: settings.address.clone(),
+        listen: settings.listen,
+        port_hint: Mutex::new(None),
         version,
         identity,
         consensus: OnceLock::new(),
@@ -111,9 +114,13 @@ pub async fn create_context(
         faults: FaultState::new(quarantined),
         replaced_by: OnceLock::new(),
         fork_warning: Mutex::new(None),
+        separate_cluster: Mutex::new(None),
         bind_lock: tokio::sync::Mutex::new(()),
         bound_or_invited: Notify::new(),
         invited_via: Mutex::new(Vec::new()),
+        listening_since: OnceLock::new(),
+        survivors: Mutex::default(),
+        numbered_peers: settings.numbered_peers(),
         stage: watch::Sender::new(Stage::Bootstrapping("starting".to_owned())),
         draining: watch::Sender::new(false),
         drain_progress: Mutex::default(),
@@ -158,6 +165,7 @@ pub fn start_tasks(
     });
     tokio::spawn(run_maintenance(context.clone(), consensus.clone()));
     tokio::spawn(greet_missing_members(context.clone()));
+    tokio::spawn(check_advertised_port(context.clone()));
     tokio::spawn({
         let context = context.clone();
         async move {
@@ -165,6 +173,7 @@ pub fn start_tasks(
                 context.stop(reason);
                 return;
             }
+            alone::check_at_start(&context).await;
             start_data_plane();
             tokio::join!(
                 report_periodically(context.clone(), consensus.clone()),
@@ -176,6 +185,7 @@ pub fn start_tasks(
                 watch_duplicates(context.clone()),
                 hand_over_while_faulty(context.clone(), consensus.clone()),
                 await_initial_members(context.clone()),
+                alone::watch_listed_nodes(context.clone()),
                 probe_periodically(context.clone()),
                 member_task,
                 watch_for_removal(context, consensus),

@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,
+    net::SocketAddr,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -38,7 +39,7 @@ use crate::{
         delay::LogHistory,
         verdicts::{Verdict, Verdicts},
     },
-    startup::duplicate_tracker::DuplicateTracker,
+    startup::{duplicate_tracker::DuplicateTracker, survivors::Survivors},
     timeouts::{LEADER_CONTACT_AGE_MAX, LEADER_SILENCE_THRESHOLD, QUORUM_ACK_AGE_MAX},
     upgrade::tracker::UpgradeTracker,
 };
@@ -56,6 +57,10 @@ pub struct ClusterContext {
     pub(crate) bootstrap: BootstrapConfig,
     /// This node's peer address, as it should appear in the membership.
     pub(crate) address: String,
+    /// The local address of the peer listener.
+    pub(crate) listen: SocketAddr,
+    /// The operator's message while `address` does not lead to `listen`.
+    pub(crate) port_hint: Mutex<Option<String>>,
     pub(crate) version: String,
     pub consensus: OnceLock<Consensus>,
     pub(crate) data_plane: OnceLock<Arc<dyn DataPlaneControl>>,
@@ -94,12 +99,19 @@ pub struct ClusterContext {
     /// The latest warning that two clusters with the same jobs are both serving, and when it
     /// was logged.
     pub(crate) fork_warning: Mutex<Option<(Instant, String)>>,
+    /// The cause of the warning `separate_clusters`, while it applies.
+    pub(crate) separate_cluster: Mutex<Option<String>>,
     /// Serializes binding and unbinding.
     pub(crate) bind_lock: tokio::sync::Mutex<()>,
     /// Wakes the startup task when the node is bound or invited.
     pub(crate) bound_or_invited: Notify,
     /// The peer addresses from the latest invitation to join a cluster.
     pub(crate) invited_via: Mutex<Vec<String>>,
+    /// When this node began to listen for an existing cluster.
+    pub(crate) listening_since: OnceLock<Instant>,
+    pub(crate) survivors: Mutex<Survivors>,
+    /// See [`MemberSettings::numbered_peers`](crate::MemberSettings::numbered_peers).
+    pub(crate) numbered_peers: Vec<String>,
     pub(crate) stage: watch::Sender<Stage>,
     /// Whether this process has started Raft.
     pub(crate) has_participated: AtomicBool,
@@ -331,7 +343,7 @@ impl ClusterContext {
             from: self.id().0,
             name: self.name().to_owned(),
             cluster: self.cluster().map(encode_cluster_id),
-            membership_index: membership.position.map(|position| position.index),
+            membership_index: listing_index(&membership, self.id()),
             address: if advertises {
                 self.address.clone()
             } else {
@@ -490,6 +502,18 @@ impl ClusterContext {
         }
         Ok(())
     }
+}
+
+/// Returns the log index of `membership` if it lists `node`. A peer reports the node as removed if
+/// it has committed a later membership that does not.
+///
+/// An earlier index would prove nothing. If the node was added at index 80 and has received the log
+/// up to 10, a lagging peer's membership at 50 is later than its own, and does not list it either.
+fn listing_index(membership: &Membership, node: NodeId) -> Option<u64> {
+    if !membership.members.contains_key(&node) {
+        return None;
+    }
+    membership.position.map(|position| position.index)
 }
 
 #[cfg(test)]

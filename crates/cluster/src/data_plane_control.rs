@@ -64,8 +64,12 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// quota, they depend only on a majority of disks, even if this node's own disk is fuller.
     fn set_write_budget(&self, bytes: u64);
 
-    /// Whether this node replies `DRAINING` to the puts of its own clients (SIGUSR1).
+    /// Whether this node replies `DRAINING` to the puts of its own clients (drain mode).
     fn refuses_puts(&self) -> bool;
+
+    /// Sets whether this node is in drain mode because puts belong in another cluster that it
+    /// lists. This does not end the drain mode that SIGUSR1 has started.
+    fn set_outranked(&self, is_outranked: bool);
 
     /// The longest time without contact with a leader during which this node is still ready.
     fn ready_contact_age_max(&self) -> Duration;
@@ -80,4 +84,8 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// Stops delivering jobs, and disconnects each client when it has finished its reserved jobs.
     /// Resolves when all are gone, or after `timeout`.
     fn drain_clients(&self, timeout: Duration) -> BoxFuture<'_, ()>;
+
+    /// Undoes [`Self::drain_clients`], which must not be running: accepts clients and delivers jobs
+    /// again.
+    fn resume_clients(&self);
 }

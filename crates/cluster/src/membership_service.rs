@@ -14,7 +14,7 @@ use trellis_types::{Epoch, NodeId};
 use crate::{
     ClusterContext, ClusterHandle,
     assessment::{current, guard, self_check},
-    bootstrap::{replacement, siblings},
+    bootstrap::{alone, replacement, siblings},
     context::format_cluster_id,
     convert,
     election::poll::answer_poll,
@@ -55,6 +55,7 @@ impl MembershipService {
             // The caller does not ask to participate, so it gets the reply to an anonymous hello.
             request = pb::HelloRequest::default();
         }
+        missing::note_survivor(context, &request);
         let caller = NodeId(request.from);
         let ours = context.cluster();
         let theirs = request
@@ -128,6 +129,8 @@ impl MembershipService {
             last_log: last_log.map(Into::into),
             draining: context.is_draining(),
             scrub: rebuild_source::answer(context, request.scrub_age_max_ms),
+            founding_obstacle: missing::founding_obstacle(context),
+            total_jobs: alone::total_jobs(context),
         }))
     }
 
@@ -144,11 +147,13 @@ impl MembershipService {
             .bootstrap
             .check_bind(context.has_log(), context.cluster(), &request);
         let refused = match allowed {
-            Ok(()) => context
-                .bind(request.cluster)
-                .await
-                .err()
-                .map(|error| error.to_string()),
+            Ok(()) => match missing::survivor_obstacle(context) {
+                Some(obstacle) => Some(obstacle),
+                None => {
+                    let bound = context.bind(request.cluster).await;
+                    bound.err().map(|error| error.to_string())
+                }
+            },
             Err(cause) => Some(cause.to_string()),
         };
         if let Some(refused) = &refused {

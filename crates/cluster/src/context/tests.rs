@@ -21,6 +21,7 @@ async fn new_context() -> Arc<ClusterContext> {
         address: "127.0.0.1:11301".into(),
         initial_members: Vec::new(),
         join: Vec::new(),
+        rejoin: false,
         disk_threshold: DiskThreshold::default(),
         jobs_max: 1,
         default_messages_max: 0,
@@ -64,6 +65,7 @@ impl DataPlaneControl for BlockRecorder {
     }
     fn request_padding(&self, _: Vec<NodeId>) {}
     fn set_slow(&self, _: bool) {}
+    fn set_outranked(&self, _: bool) {}
     fn clock_report(&self) -> pb::Clock {
         pb::Clock::default()
     }
@@ -97,6 +99,8 @@ impl DataPlaneControl for BlockRecorder {
     fn drain_clients(&self, _: Duration) -> BoxFuture<'_, ()> {
         ready(()).boxed()
     }
+
+    fn resume_clients(&self) {}
 }
 
 #[tokio::test]
@@ -115,4 +119,23 @@ async fn an_update_that_overlaps_a_quarantine_keeps_clients_blocked() {
     // This is the last step of an update that began before the quarantine.
     context.update_client_block();
     assert_eq!(*recorder.0.lock(), Some("quarantined"));
+}
+
+#[test]
+fn a_node_that_has_not_received_its_own_admission_cannot_be_taken_for_a_removed_one() {
+    let founder = trellis_consensus::Member {
+        id: NodeId(1),
+        name: "founder".to_owned(),
+        address: "founder:11301".to_owned(),
+    };
+    let membership = Membership {
+        position: Some(trellis_consensus::Position {
+            index: 10,
+            ..Default::default()
+        }),
+        members: [(founder.id, founder)].into(),
+        ..Membership::default()
+    };
+    assert_eq!(listing_index(&membership, NodeId(1)), Some(10));
+    assert_eq!(listing_index(&membership, NodeId(2)), None);
 }

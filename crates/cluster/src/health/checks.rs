@@ -140,7 +140,13 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
             Some(_) if open => "open".to_owned(),
             Some(data_plane) => match context.faults.level_obstacles.lock().clone() {
                 Some(obstacles) => format!("the feature level must rise first, but {obstacles}"),
-                None => data_plane.closed_reason(),
+                None => {
+                    let reason = data_plane.closed_reason();
+                    match context.port_hint.lock().clone() {
+                        Some(hint) => format!("{reason}; {hint}"),
+                        None => reason,
+                    }
+                }
             },
             None => "closed: the node is starting".to_owned(),
         },
@@ -261,7 +267,10 @@ fn puts_check(
         ok: true,
         found: match refused {
             Some(reason) => format!("{CHECK_REFUSED} {reason}"),
-            None if is_refused_here => format!("{CHECK_REFUSED} this node has received SIGUSR1"),
+            None if is_refused_here => match context.separate_cluster.lock().clone() {
+                Some(cause) => format!("{CHECK_REFUSED} {cause}"),
+                None => format!("{CHECK_REFUSED} this node has received SIGUSR1"),
+            },
             None if is_draining && is_serving => {
                 "accepted from connected clients until the drain ends".to_owned()
             }

@@ -81,7 +81,7 @@ pub struct Status {
     pub doors_open: bool,
     /// Whether the node is draining.
     pub draining: bool,
-    /// The current step of a graceful drain. The last step is `drained`.
+    /// The current step of a graceful drain. The last is `drained`, or starts with `failed`.
     pub drain: Option<String>,
     /// The replicated feature level.
     pub feature_level: u32,
@@ -98,7 +98,7 @@ pub struct Status {
     pub job_bytes: u64,
     /// The cluster time of the last applied entry, in milliseconds.
     pub time_ms: u64,
-    /// Whether this node refuses the puts of its own clients (SIGUSR1).
+    /// Whether this node refuses the puts of its own clients (drain mode).
     pub puts_refused_here: bool,
     /// Whether all nodes refuse puts, for lack of disk space or memory.
     pub puts_refused: bool,

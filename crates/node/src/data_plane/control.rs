@@ -101,7 +101,12 @@ impl DataPlaneControl for DataPlane {
     }
 
     fn refuses_puts(&self) -> bool {
-        self.0.with_sessions(|sessions| sessions.drain_mode)
+        self.is_in_drain_mode()
+    }
+
+    fn set_outranked(&self, is_outranked: bool) {
+        self.0
+            .with_sessions(|sessions| sessions.is_outranked = is_outranked);
     }
 
     fn ready_contact_age_max(&self) -> Duration {
@@ -118,5 +123,9 @@ impl DataPlaneControl for DataPlane {
 
     fn drain_clients(&self, timeout: Duration) -> BoxFuture<'_, ()> {
         Box::pin(self.drain_clients(timeout))
+    }
+
+    fn resume_clients(&self) {
+        self.cancel_drain();
     }
 }
