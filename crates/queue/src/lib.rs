@@ -19,6 +19,7 @@
 mod change;
 mod command;
 mod entry;
+mod hold;
 mod id;
 mod level;
 mod machine;
@@ -36,6 +37,7 @@ pub use command::{
     UndeliveredJobs,
 };
 pub use entry::{Batch, BatchItem, Entry, EntryContent};
+pub use hold::{Holds, hold_rule};
 pub use id::TubeId;
 pub use level::{FEATURE_LEVEL, Feature, SERVING_LEVEL};
 pub use machine::{ImportSize, LoadError, Machine, TubeCursor, WaitingCursor};

@@ -93,7 +93,7 @@ pub struct ServerView {
 }
 
 /// A tube that a pending routing rule assigns to another group, but that cannot move because it has
-/// jobs or is a managed queue.
+/// jobs, is a managed queue or is paused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MisplacedTube {
     pub name: TubeName,

@@ -5,8 +5,8 @@
 //!
 //! 1. The first marks the rule as pending. A group that has this version accepts no new jobs for
 //!    the rule's tubes.
-//! 2. If every group has applied it, and no tube that would move has jobs or is a managed queue,
-//!    the second version names the new owner. Otherwise it restores the previous rule.
+//! 2. If every group has applied it, and no tube that would move has jobs, is a managed queue or is
+//!    paused, the second version names the new owner. Otherwise it restores the previous rule.
 //!
 //! The next step follows from the table alone, so a new leader of group 0 continues an interrupted
 //! placement. See design 17.2 and ADR 0013.
@@ -165,6 +165,12 @@ fn misplaced_tube_error(table: &RoutingTable, tube: &MisplacedTube, group: Group
         jobs,
         is_queue,
     } = tube;
+    if *jobs == 0 && !is_queue {
+        return AdminError::permanent(format!(
+            "{name} is paused in shard {group}, and a placement would end its pause: resume it first, or \
+             move it with `trellis tubes relocate`"
+        ));
+    }
     // The commands below reach the owner. They would delete its jobs, and leave the stranded ones.
     if table.owner(name) != group {
         return AdminError::permanent(format!(

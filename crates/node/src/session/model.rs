@@ -471,6 +471,7 @@ impl Clone for ModelSessionTable {
             undelivered_message_queues: old.undelivered_message_queues.clone(),
             drain_mode: old.drain_mode,
             puts_refused: old.puts_refused,
+            holds: old.holds.clone(),
             shutting_down: old.shutting_down,
             drain: old.drain,
             dismissal: old.dismissal,

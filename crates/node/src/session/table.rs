@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use trellis_limits::Budget;
-use trellis_queue::Machine;
+use trellis_queue::{Holds, Machine};
 use trellis_types::{ConnectionId, IncarnationId, SessionId, Timestamp, TubeName, limits};
 
 use super::{
@@ -65,6 +65,8 @@ pub(crate) struct SessionTable {
     pub(crate) drain_mode: bool,
     /// A copy of the replicated flag that makes all nodes refuse puts while disk space is low.
     pub(crate) puts_refused: bool,
+    /// The tubes that a move is filling, according to the routing table.
+    pub(crate) holds: Holds,
     /// No new sessions are accepted, and each existing one closes once its submitted commands are
     /// answered.
     pub(super) shutting_down: bool,
@@ -123,6 +125,7 @@ impl SessionTable {
             undelivered_message_queues: BTreeSet::new(),
             drain_mode: false,
             puts_refused: false,
+            holds: Holds::default(),
             shutting_down: false,
             drain: None,
             dismissal: None,
@@ -386,6 +389,7 @@ impl SessionTable {
             metrics: &self.metrics,
             drain_mode: self.drain_mode,
             puts_refused: self.puts_refused,
+            holds: &self.holds,
             now,
             timeout_cutoff,
         });

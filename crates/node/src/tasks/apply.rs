@@ -6,7 +6,7 @@ use std::{
 };
 
 use trellis_consensus::{ApplyObserver, Membership, Position, time};
-use trellis_queue::{Change, Machine, Outcome, managed::Totals};
+use trellis_queue::{Change, Holds, Machine, Outcome, managed::Totals};
 use trellis_types::Timestamp;
 
 use super::unrouted::close_unrouted_clients;
@@ -24,6 +24,8 @@ pub struct DataPlaneObserver {
     /// gets one write per round.
     effects: Effects,
     puts_refused: bool,
+    /// The version of the routing table whose holds the session table has.
+    holds_version: u64,
     /// While this is false, applied entries need not be checked for ended reservations, which saves
     /// locking the session table.
     tracks_jobs: bool,
@@ -35,6 +37,7 @@ impl DataPlaneObserver {
             context,
             effects: Effects::default(),
             puts_refused: false,
+            holds_version: 0,
             tracks_jobs: false,
         }
     }
@@ -52,7 +55,13 @@ impl DataPlaneObserver {
 
     /// Publishes a changed routing table. When the first table arrives, the existing clients are
     /// disconnected, because they have no router.
-    fn sync_routing_table(&self, machine: &Machine) {
+    fn sync_routing_table(&mut self, machine: &Machine) {
+        if let Some(table) = machine.routing()
+            && table.version != self.holds_version
+        {
+            self.holds_version = table.version;
+            self.context.sessions.lock().holds = Holds::of(table, machine.group());
+        }
         if machine.routing_version() != self.context.sharding.version()
             && self.context.sharding.update_table(machine)
             && let Ok(runtime) = tokio::runtime::Handle::try_current()

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use trellis_queue::{
-    BatchItem, Command,
+    BatchItem, Command, Holds,
     managed::{ManagedReply, PullCommand, QueueError},
 };
 use trellis_types::{Seconds, TubeName, limits};
@@ -162,6 +162,9 @@ impl SessionState {
             SlotAction::Submit(Command::Send(_)) if context.puts_refused => {
                 let refused = ManagedReply::Refused(QueueError::StorageLow);
                 RequestState::Done(SessionReply::Managed(Box::new(refused)))
+            }
+            SlotAction::Submit(command) if overtakes_move(&command, context.holds) => {
+                RequestState::Done(SessionReply::WrongGroup)
             }
             SlotAction::Submit(_) if timed_out => RequestState::Done(SessionReply::InternalError),
             // The node is draining, so the reserve is refused.
@@ -494,4 +497,19 @@ fn reserves_job(command: &Command, is_claim: bool) -> bool {
 /// message, it needs no log entry.
 fn is_poll(pull: &PullCommand) -> bool {
     pull.wait == Some(Seconds(0)) && pull.idempotency_key.is_none()
+}
+
+/// Whether `command` would add a new job to a tube whose older jobs a move is still importing.
+fn overtakes_move(command: &Command, holds: &Holds) -> bool {
+    match command {
+        Command::Put { tube, .. } => holds.contains(tube),
+        Command::Send(send) => {
+            holds.contains(&send.tube)
+                && send
+                    .messages
+                    .iter()
+                    .any(|message| message.imported.is_none())
+        }
+        _ => false,
+    }
 }

@@ -39,6 +39,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use trellis_queue::Holds;
 use trellis_types::{ConnectionId, JobId, Seconds, SessionId, TubeName, limits};
 use trellis_wire::beanstalk::Request;
 
@@ -236,6 +237,7 @@ pub(crate) struct DriveContext<'a> {
     pub(crate) metrics: &'a NodeMetrics,
     pub(crate) drain_mode: bool,
     pub(crate) puts_refused: bool,
+    pub(crate) holds: &'a Holds,
     pub(crate) now: Instant,
     /// Requests that have been waiting since this time or longer fail instead of being submitted.
     pub(crate) timeout_cutoff: Option<Instant>,

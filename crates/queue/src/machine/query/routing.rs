@@ -30,13 +30,13 @@ impl Machine {
         self.meta.total_jobs == 0 && self.meta.next_job & limits::JOB_ID_MAX == 1
     }
 
-    /// Returns whether a pending rule would move the tube to another group, although it has jobs or
-    /// is a managed queue.
+    /// Returns whether a pending rule would move the tube to another group, although it has jobs, is
+    /// a managed queue or is paused.
     ///
     /// A [stranded tube](Self::stranded_tube) that keeps its owner is not reported, so that it does
     /// not prevent other placements.
     pub fn misplaced_tube(&self, name: &TubeName) -> Option<MisplacedTube> {
-        self.occupied_tube(name, |table| {
+        self.occupied_tube(name, true, |table| {
             let next_owner = table.next_owner(name);
             next_owner != self.group() && next_owner != table.owner(name)
         })
@@ -45,17 +45,20 @@ impl Machine {
     /// Returns whether another group owns the tube, although it has jobs or is a managed queue in
     /// this one. That happens if a group is restored from a backup that precedes a placement.
     pub fn stranded_tube(&self, name: &TubeName) -> Option<MisplacedTube> {
-        self.occupied_tube(name, |table| table.owner(name) != self.group())
+        self.occupied_tube(name, false, |table| table.owner(name) != self.group())
     }
 
     fn occupied_tube(
         &self,
         name: &TubeName,
+        counts_pause: bool,
         is_foreign: impl FnOnce(&RoutingTable) -> bool,
     ) -> Option<MisplacedTube> {
         let table = self.routing()?;
         let tube = self.tube_by_name(name)?;
-        ((tube.has_jobs() || tube.managed.is_some()) && is_foreign(table)).then(|| MisplacedTube {
+        let is_occupied =
+            tube.has_jobs() || tube.managed.is_some() || (counts_pause && tube.is_paused());
+        (is_occupied && is_foreign(table)).then(|| MisplacedTube {
             name: name.clone(),
             jobs: tube.job_count(),
             is_queue: tube.managed.is_some(),
