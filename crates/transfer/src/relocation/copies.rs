@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_api::{
     consumer::NewConsumer,
+    fields::message_id,
     import::IMPORTED_MESSAGE_BYTES_MAX,
     settings::{ChangedSettings, settings_json},
 };
@@ -27,6 +28,10 @@ const CLOCK_DIFFERENCE_MAX_S: u64 = 10;
 pub(super) struct JobCopy {
     pub(super) queues: BTreeSet<TubeName>,
     pub(super) content: FileSource,
+    /// The queue of each unresolved failed job. The jobs themselves stay in the file.
+    pub(super) failed_jobs: BTreeMap<JobId, TubeName>,
+    /// A failed job whose body history has not kept.
+    incomplete_job: Option<JobId>,
 }
 
 /// What recreates a queue.
@@ -61,10 +66,31 @@ impl JobCopy {
     ) -> Result<Self, Failure> {
         let path = directory.path().join(file);
         let content = backup_file::read_tubes(&path, &queues)?;
-        match content.damages.first() {
-            Some(damage) => Err(Failure::new(Exit::Damaged, damage)),
-            None => Ok(Self { queues, content }),
+        if let Some(damage) = content.damages.first() {
+            return Err(Failure::new(Exit::Damaged, damage));
         }
+        let mut failed_jobs = BTreeMap::new();
+        let mut incomplete_job = None;
+        backup_file::read_failed_jobs(&path, |jobs| {
+            for job in jobs {
+                let record = &job.exit.record;
+                if let Some(queue) = content.managed.tube_name(job.tube)
+                    && queues.contains(queue)
+                {
+                    failed_jobs.insert(record.job, queue.clone());
+                    if !record.exit.as_ref().is_some_and(|exit| exit.keeps_body) {
+                        incomplete_job = Some(record.job);
+                    }
+                }
+            }
+            Ok(())
+        })?;
+        Ok(Self {
+            queues,
+            content,
+            failed_jobs,
+            incomplete_job,
+        })
     }
 
     /// Whether all queues were closed and paused, with nothing in flight, when the backup was
@@ -109,6 +135,9 @@ impl JobCopy {
                 return Err(Failure::new(Exit::Failed, reason));
             }
         }
+        if let Some(job) = self.incomplete_job {
+            return Err(without_body(&self.failed_jobs[&job], &message_id(job)));
+        }
         saved_queues([self]).map(drop)
     }
 
@@ -127,6 +156,30 @@ impl JobCopy {
             jobs: self.content.jobs.len() as u64,
         }
     }
+}
+
+/// Returns the error for a failed job that the move could not recreate.
+pub(super) fn without_body(queue: &TubeName, id: &str) -> Failure {
+    let reason = format!(
+        "the failed job {id} of {queue} cannot move, because history has not kept its body: retry it with its \
+         framework, or dismiss it with `trellis queues dismiss`"
+    );
+    Failure::new(Exit::Failed, reason)
+}
+
+/// Counts the distinct failed jobs that `copies` have of each queue.
+pub(super) fn count_failed_jobs<'a>(
+    copies: impl IntoIterator<Item = &'a JobCopy>,
+) -> BTreeMap<&'a TubeName, u64> {
+    let jobs: BTreeMap<_, _> = copies
+        .into_iter()
+        .flat_map(|copy| &copy.failed_jobs)
+        .collect();
+    let mut counts = BTreeMap::new();
+    for queue in jobs.into_values() {
+        *counts.entry(queue).or_default() += 1;
+    }
+    counts
 }
 
 /// Reads and verifies the copies that the state lists.

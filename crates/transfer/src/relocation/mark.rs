@@ -11,13 +11,14 @@ use trellis_cli::{
     client::ClientError,
     exit::{Exit, Failure},
 };
+use trellis_queue::hold_rule;
 use trellis_types::{GroupId, QueuePattern, limits::TUBE_NAME_BYTES_MAX, manual_link, shell_word};
 
 use super::remote::{Remote, temporary};
 
 const PREFIX: &str = "trellis-move.";
 
-/// The pattern of the rule that marks one move.
+/// The pattern of the rule that marks one move, or that is its hold.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Mark(String);
 
@@ -30,6 +31,11 @@ impl Mark {
             rule.push('*');
         }
         Self(rule)
+    }
+
+    /// Returns the rule with which the new shards refuse producers until the import ends (ADR 0054).
+    pub(super) fn hold(pattern: &str) -> Self {
+        Self(hold_rule(pattern))
     }
 
     pub(super) fn is_listed(&self, overview: &GroupsOverview) -> bool {
@@ -53,7 +59,14 @@ impl Mark {
     /// Requests the placement until the rules show it. Without `groups`, it removes the rule.
     fn place(&self, remote: &Remote, groups: &[GroupId]) -> Result<GroupsOverview, Failure> {
         let body = json!({ "pattern": self.0, "groups": groups });
-        let is_done = |overview: &GroupsOverview| self.is_listed(overview) != groups.is_empty();
+        let is_done = |overview: &GroupsOverview| match overview
+            .rules
+            .iter()
+            .find(|rule| rule.pattern == self.0)
+        {
+            Some(rule) => rule.groups == groups,
+            None => groups.is_empty(),
+        };
         let attempt = || -> Result<GroupsOverview, ClientError> {
             let overview = remote.read_settled_overview()?;
             if is_done(&overview) {

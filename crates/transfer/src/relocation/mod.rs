@@ -5,21 +5,24 @@
 //! 1. `source` stops the queues and copies them. It then deletes the copied jobs by ID, and deletes
 //!    the empty queues while a placement holds back puts. Whatever arrives in between makes the
 //!    placement fail, and is copied in another round.
-//! 2. `target` creates the queues in their new shard, and imports the copies.
+//! 2. `target` creates the queues in their new shard, and imports the copies while a hold keeps
+//!    producers out. It then reopens the queues, and moves their schedules.
 //!
 //! `state` records each step before the next one depends on it, and every step can be repeated. The
 //! same command therefore finishes an interrupted move, and `mark` keeps other commands away from
-//! it. See ADRs 0044 and 0049.
+//! it. See ADRs 0044, 0049 and 0054.
 
 mod args;
 mod copies;
 mod estimate;
+mod failed_jobs;
 mod mark;
 mod originals;
 mod plan;
 mod reassignment;
 mod remote;
 mod room;
+mod schedules;
 mod source;
 mod state;
 mod target;
@@ -185,8 +188,13 @@ fn abort(remote: &Remote, directory: Directory) -> Result<(), Failure> {
         );
         Failure::new(failure.exit, reason)
     })?;
-    if let Some(mark) = &directory.state.mark {
-        mark.remove(remote).map_err(|failure| {
+    let mut rules = Vec::new();
+    if directory.state.has_hold {
+        rules.push(Mark::hold(&directory.state.reassignment.pattern));
+    }
+    rules.extend(directory.state.mark.clone());
+    for rule in rules {
+        rule.remove(remote).map_err(|failure| {
             let reason = format!(
                 "the queues are as before, but the move is still marked ({}): once all shards respond, {repeat}",
                 failure.message

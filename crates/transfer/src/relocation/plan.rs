@@ -7,10 +7,9 @@ use trellis_api::{
     Operation as _,
     admin::GroupsOverview,
     assessment::WarningKind,
-    cluster::{Cluster, Group},
+    cluster::{Cluster, Group, Member},
     queues::{ProposedChange, Queue, QueueSummary},
-    routes::{ListSchedules, PreviewQueue},
-    schedules::ScheduleQuery,
+    routes::PreviewQueue,
 };
 use trellis_cli::{
     exit::{Exit, Failure},
@@ -22,10 +21,11 @@ use trellis_types::{GroupId, SCHEDULE_QUEUE_PREFIX, TubeName, limits, manual_lin
 
 use super::{
     estimate::describe_stop,
-    mark,
+    failed_jobs, mark,
     reassignment::{Owners, Reassignment, Route},
     remote::{Remote, change_each, tube_name},
     room::{Fill, Need},
+    schedules,
     state::{Directory, Stage},
 };
 use crate::report::{job_count_text, with_commas};
@@ -79,6 +79,9 @@ impl Plan {
         let is_neighbor =
             |name| owners.route(name).is_none() && sources.contains(&owners.after(name));
         let neighbors = tubes.iter().filter(|(name, _)| is_neighbor(name));
+        let scheduled = schedules::list(remote, |name| {
+            queues.get(name).is_some_and(|(_, queue)| queue.managed)
+        })?;
         let plan = Self {
             stop: describe_stop(
                 queues.values().map(|(_, queue)| queue),
@@ -89,11 +92,15 @@ impl Plan {
             })?,
             reassignment: reassignment.clone(),
             queues,
-            schedules: read_schedules(remote, &owners)?,
+            schedules: scheduled
+                .iter()
+                .map(|schedule| schedule.name.clone())
+                .collect(),
         };
         plan.check_queues(&owners)?;
         for group in &cluster.groups {
             check_not_stranded(group)?;
+            plan.check_versions(group)?;
             if !reassignment.groups.contains(&group.group) {
                 continue;
             }
@@ -110,7 +117,38 @@ impl Plan {
             let request = PreviewQueue::request(name.clone(), ProposedChange::default());
             remote.call(&request).map(drop)
         })?;
+        for (name, (_, queue)) in &plan.queues {
+            if queue.failed_jobs > 0 {
+                failed_jobs::check(remote, name)?;
+            }
+        }
+        schedules::check(remote, &scheduled)?;
         Ok(Some(plan))
+    }
+
+    /// A node of release 0.8.0 ignores the hold, and leaves failed jobs out of a copy.
+    fn check_versions(&self, group: &Group) -> Result<(), Failure> {
+        let is_old = |member: &&Member| {
+            let version = member.version.as_deref();
+            version.is_some_and(|version| version.starts_with("0.8."))
+        };
+        let Some(member) = group.members.iter().find(is_old) else {
+            return Ok(());
+        };
+        for (name, (route, queue)) in &self.queues {
+            let lost = if route.to == group.group && is_ordered(queue) {
+                "the order of its keys"
+            } else if route.from == group.group && queue.failed_jobs > 0 {
+                "its failed jobs"
+            } else {
+                continue;
+            };
+            return Err(refusal(format!(
+                "{name} would lose {lost}, because {} in shard {} runs release 0.8: first upgrade that shard",
+                member.name, group.group
+            )));
+        }
+        Ok(())
     }
 
     /// Refuses the queues that would not work in their new shard.
@@ -201,14 +239,11 @@ impl Plan {
         }
         let mut text = align_columns(&rows);
         text += &self.stop;
-        text += "Workers get no jobs from these queues until the import begins.\n\
-                 New jobs can overtake the old ones. Plain tubes that appear meanwhile are converted too.\n\
-                 These do not move: job IDs and ages, deduplication IDs, history, unresolved failed jobs, statistics and schedules.\n";
+        text += "Workers get no jobs from these queues until the import ends.\n\
+                 Plain tubes that appear meanwhile are converted too.\n\
+                 These do not move: job IDs and ages, deduplication IDs, statistics, and history other than unresolved failed jobs.\n";
         if !self.schedules.is_empty() {
-            text += &format!(
-                "These schedules stop working until you remove them and create them again: {}.\n",
-                self.schedules.join(", ")
-            );
+            text += &format!("These schedules move too: {}.\n", self.schedules.join(", "));
         }
         let is_stopped = |queue: &Queue| is_closed(queue) && queue.pause_left_s > 0;
         if self.queues.values().all(|(_, queue)| is_stopped(queue)) {
@@ -223,6 +258,11 @@ fn is_closed(queue: &Queue) -> bool {
         .settings
         .as_ref()
         .is_some_and(|settings| settings.closed)
+}
+
+fn is_ordered(queue: &Queue) -> bool {
+    let settings = queue.settings.as_ref();
+    settings.is_some_and(|settings| settings.per_key.ordered)
 }
 
 fn notes(queue: &Queue) -> Vec<String> {
@@ -247,7 +287,7 @@ fn notes(queue: &Queue) -> Vec<String> {
     }
     if queue.failed_jobs > 0 {
         notes.push(format!(
-            "loses unresolved failed jobs: {}",
+            "keeps unresolved failed jobs: {}",
             queue.failed_jobs
         ));
     }
@@ -305,8 +345,8 @@ fn check_rule(reassignment: &Reassignment, overview: &GroupsOverview) -> Result<
         return Err(refusal("the cluster has only one shard".to_owned()));
     }
     let is_new = reassignment.listed_rule(overview).is_none();
-    // The mark is a rule too.
-    if overview.rules.len() + usize::from(is_new) >= limits::ROUTING_RULES_MAX {
+    // The mark and the hold are rules too.
+    if overview.rules.len() + usize::from(is_new) + 2 > limits::ROUTING_RULES_MAX {
         return Err(refusal(format!(
             "the move would exceed the limit of {} placement rules",
             limits::ROUTING_RULES_MAX
@@ -376,30 +416,6 @@ fn check_not_stranded(group: &Group) -> Result<(), Failure> {
         ))),
         None => Ok(()),
     }
-}
-
-fn read_schedules(remote: &Remote, owners: &Owners) -> Result<Vec<String>, Failure> {
-    let mut names = Vec::new();
-    let mut next = Some(String::new());
-    while let Some(cursor) = next {
-        let query = ScheduleQuery {
-            cursor,
-            limit: None,
-        };
-        let request = ListSchedules::request((), ()).with_query(query);
-        let page = remote.call(&request)?.parse()?;
-        if let Some(group) = page.silent_groups.first() {
-            let reason = format!("shard {group} does not respond");
-            return Err(Failure::new(Exit::Temporary, reason));
-        }
-        for schedule in page.schedules {
-            if owners.route(&tube_name(&schedule.queue)?).is_some() {
-                names.push(schedule.name);
-            }
-        }
-        next = page.next;
-    }
-    Ok(names)
 }
 
 /// Checks that an existing directory belongs to this command and this cluster.

@@ -1,6 +1,7 @@
 //! The requests of a move, which are repeated while a shard elects a leader or a node restarts.
 
 use std::{
+    fmt::Display,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -15,7 +16,7 @@ use trellis_api::{
     cluster::Cluster,
     queues::{Pause, QueueQuery, QueueSummary},
     routes::{ListQueues, PatchQueue, PauseQueue, ResumeQueue, ShowCluster},
-    settings::ChangedSettings,
+    settings::{ChangedSettings, JSON_INTEGER_MAX},
 };
 use trellis_cli::{
     client::{Client, ClientError, Response, with_api_port},
@@ -110,18 +111,23 @@ impl Remote {
         self.retry(|| self.api.call_without_hint(request, None))
     }
 
+    /// Like [`Self::call`], for a request that only its idempotency key makes safe to repeat. This
+    /// waits for a node that has not learned of the end of the hold.
+    pub(super) fn call_with_key<O: Operation>(
+        &self,
+        request: &Request<O>,
+        key: &str,
+    ) -> Result<Response<O::Response>, ClientError> {
+        self.retry(|| until_routed(self.api.call_without_hint(request, Some(key))))
+    }
+
     /// Like [`Self::call`], for a request that a shard refuses with `queue_not_found` until it has
     /// the latest routing table.
     pub(super) fn call_when_routed<O: Operation>(
         &self,
         request: &Request<O>,
     ) -> Result<Response<O::Response>, ClientError> {
-        self.retry(|| match self.api.call_without_hint(request, None) {
-            Err(error) if error.has_code(Code::QueueNotFound) => {
-                Err(temporary(error.failure.message))
-            }
-            result => result,
-        })
+        self.retry(|| until_routed(self.api.call_without_hint(request, None)))
     }
 
     pub(super) fn overview(&self) -> Result<GroupsOverview, Failure> {
@@ -220,6 +226,18 @@ impl Remote {
         self.patch(name, change)
     }
 
+    /// A queue can hold more jobs than it accepts, for example dead letters. Without a limit of its
+    /// own, it would get the shard's `default_max_messages`.
+    pub(super) fn lift_limits(&self, name: &TubeName) -> Result<(), ClientError> {
+        let change = ChangedSettings {
+            closed: Some(false),
+            max_messages: Some(Some(JSON_INTEGER_MAX)),
+            max_bytes: Some(None),
+            ..ChangedSettings::default()
+        };
+        self.patch(name, change)
+    }
+
     /// Pauses a queue for `seconds`. With 0, it resumes the queue.
     pub(super) fn set_pause(&self, name: &TubeName, seconds: u32) -> Result<(), ClientError> {
         if seconds == 0 {
@@ -228,6 +246,13 @@ impl Remote {
         let for_s = Some(seconds);
         self.call(&PauseQueue::request(name.clone(), Pause { for_s }))
             .map(drop)
+    }
+}
+
+fn until_routed<T>(result: Result<T, ClientError>) -> Result<T, ClientError> {
+    match result {
+        Err(error) if error.has_code(Code::QueueNotFound) => Err(temporary(error.failure.message)),
+        result => result,
     }
 }
 
@@ -242,14 +267,14 @@ pub(super) fn tube_name(name: &str) -> Result<TubeName, Failure> {
         .map_err(|error| Failure::new(Exit::Failed, format!("{name:?}: {error}")))
 }
 
-/// Calls `change` for all `names`, several at a time. An error names its queue.
-pub(super) fn change_each<'a>(
-    names: impl IntoIterator<Item = &'a TubeName>,
-    change: impl Fn(&TubeName) -> Result<(), ClientError> + Sync,
+/// Calls `change` for all `names`, several at a time. An error starts with its name.
+pub(super) fn change_each<'a, T: Display + Sync + 'a>(
+    names: impl IntoIterator<Item = &'a T>,
+    change: impl Fn(&T) -> Result<(), ClientError> + Sync,
 ) -> Result<(), Failure> {
     let names: Vec<_> = names.into_iter().collect();
     let share = names.len().div_ceil(CONCURRENCY).max(1);
-    let change_all = |names: &[&TubeName]| {
+    let change_all = |names: &[&T]| {
         names
             .iter()
             .try_for_each(|name| change(name).map_err(|error| error.failure.context(name)))

@@ -26,8 +26,8 @@ use trellis_cli::{
 use trellis_types::{GroupId, JobId, TubeName, limits::BULK_MESSAGES_MAX};
 
 use super::{
-    copies::JobCopy,
-    mark,
+    copies::{JobCopy, count_failed_jobs},
+    mark::{self, Mark},
     originals::retention_change,
     plan::job_total,
     reassignment::{Owners, Reassignment},
@@ -133,8 +133,20 @@ impl Source<'_> {
             }
         }
         if !taken.is_empty() {
+            let new_copies = taken.iter().map(|(_, copy)| copy);
+            let copied = count_failed_jobs(self.copies.iter().chain(new_copies));
+            let current = self.moving_tubes(owners)?;
+            let mut incomplete = current.iter();
+            if let Some((name, _)) =
+                incomplete.find(|(name, tube)| lacks_failed_jobs(&copied, name, tube))
+            {
+                return Ok(Err(format!(
+                    "the copy lacks failed jobs of {name}, as it does if a node of release 0.8.0 takes it"
+                )));
+            }
             self.check_room(owners, &taken)?;
         }
+        self.hold(owners, &taken)?;
         for (file, copy) in taken {
             self.directory.state.copies.push(copy.to_record(file));
             self.copies.push(copy);
@@ -147,6 +159,23 @@ impl Source<'_> {
         self.place(owners)
     }
 
+    /// Makes the new shards refuse producers. This precedes the deletion, so that their nodes know
+    /// of the hold well before they own the tubes.
+    fn hold(&mut self, owners: &Owners, taken: &[(String, JobCopy)]) -> Result<(), Failure> {
+        let copies = self.copies.iter().chain(taken.iter().map(|(_, copy)| copy));
+        let queues = copies.flat_map(|copy| &copy.queues);
+        let shards: BTreeSet<_> = queues.map(|name| owners.after(name)).collect();
+        if shards.is_empty() {
+            return Ok(());
+        }
+        self.directory.state.has_hold = true;
+        self.directory.save()?;
+        let shards: Vec<_> = shards.into_iter().collect();
+        Mark::hold(&self.reassignment.pattern)
+            .add(self.remote, &shards)
+            .map(drop)
+    }
+
     fn moving_tubes(&self, owners: &Owners) -> Result<Tubes, Failure> {
         let listed = self.remote.list(self.reassignment.prefix())?.into_iter();
         Ok(listed
@@ -154,12 +183,18 @@ impl Source<'_> {
             .collect())
     }
 
-    /// Returns the tubes that cannot be given up yet, because no copy has their jobs or settings.
+    /// Returns the tubes that cannot be given up yet, because no copy has their jobs, failed jobs
+    /// or settings.
     fn blocking_tubes<'t>(&self, tubes: &'t Tubes) -> impl Iterator<Item = &'t TubeName> {
         let is_copied = |name| self.copies.iter().any(|copy| copy.queues.contains(name));
+        let failed_jobs = count_failed_jobs(self.copies.iter());
         tubes
             .iter()
-            .filter(move |(name, tube)| job_total(tube) > 0 || (tube.managed && !is_copied(*name)))
+            .filter(move |(name, tube)| {
+                job_total(tube) > 0
+                    || (tube.managed && !is_copied(*name))
+                    || lacks_failed_jobs(&failed_jobs, name, tube)
+            })
             .map(|(name, _)| name)
     }
 
@@ -407,6 +442,15 @@ impl Source<'_> {
             }
         })
     }
+}
+
+/// Whether the queue has more failed jobs than were copied, as after a late failure report.
+fn lacks_failed_jobs(
+    copied: &BTreeMap<&TubeName, u64>,
+    name: &TubeName,
+    tube: &QueueSummary,
+) -> bool {
+    tube.failed_jobs > copied.get(name).copied().unwrap_or(0)
 }
 
 /// Deletes jobs of one queue, and returns how many of them it still had.

@@ -4,12 +4,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, DirBuilder, File, TryLockError},
     io::{self, ErrorKind, Write as _},
-    os::unix::fs::DirBuilderExt as _,
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
-use trellis_api::sqs::SqsSettings;
+use trellis_api::{schedules::Schedule, sqs::SqsSettings};
 use trellis_cli::exit::{Exit, Failure};
 use trellis_types::{GroupId, TubeName};
 
@@ -52,6 +52,17 @@ pub(super) struct CopyRecord {
     pub(super) jobs: u64,
 }
 
+/// The tenant's schedules, which are recorded here before the first is deleted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct SavedSchedules {
+    /// In milliseconds since 1970.
+    pub(super) read_at_ms: u64,
+    /// Those that the new shard may still lack.
+    pub(super) remaining: Vec<Schedule>,
+    /// Whether all have been deleted from the old shard.
+    pub(super) are_deleted: bool,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) reassignment: Reassignment,
@@ -70,6 +81,17 @@ pub(super) struct State {
     /// Whether the cluster has had the mark, and no other move's beside it.
     #[serde(default)]
     pub(super) is_marked: bool,
+    /// Whether the move may have added its hold. Release 0.8.0 records neither this nor the rest.
+    #[serde(default)]
+    pub(super) has_hold: bool,
+    /// How many of the copies' failed jobs the new shard has.
+    #[serde(default)]
+    pub(super) imported_failed_jobs: u64,
+    /// The new IDs of the next failed jobs, until their failures have been reported.
+    #[serde(default)]
+    pub(super) failed_job_ids: Vec<String>,
+    #[serde(default)]
+    pub(super) schedules: Option<SavedSchedules>,
 }
 
 impl State {
@@ -83,6 +105,10 @@ impl State {
             vanished_jobs: 0,
             mark: None,
             is_marked: false,
+            has_hold: false,
+            imported_failed_jobs: 0,
+            failed_job_ids: Vec::new(),
+            schedules: None,
         }
     }
 
@@ -196,7 +222,13 @@ impl Directory {
     pub(super) fn save(&self) -> Result<(), Failure> {
         let partial = self.path.join(PARTIAL_STATE_FILE);
         let write = || {
-            let mut file = File::create(&partial)?;
+            // It can hold the bodies of schedules.
+            let mut file = File::options()
+                .create(true)
+                .truncate(true)
+                .write(true)
+                .mode(0o600)
+                .open(&partial)?;
             file.write_all(&serde_json::to_vec_pretty(&self.state)?)?;
             file.sync_all()?;
             fs::rename(&partial, self.path.join(STATE_FILE))?;

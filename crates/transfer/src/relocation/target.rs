@@ -7,7 +7,7 @@ use trellis_api::{
     Operation as _,
     import::IMPORTED_BYTES_MAX,
     routes::{PutConsumer, PutQueue, ShowStats},
-    settings::{ChangedSettings, JSON_INTEGER_MAX, Settings},
+    settings::{ChangedSettings, Settings},
 };
 use trellis_cli::{
     client::ClientError,
@@ -18,8 +18,11 @@ use trellis_types::{JobId, Seconds, TubeName};
 
 use super::{
     copies::{JobCopy, SavedQueue, saved_queues},
+    failed_jobs,
+    mark::Mark,
     originals,
     remote::{Remote, change_each},
+    schedules,
     state::{Directory, Stage, State},
 };
 use crate::{
@@ -51,14 +54,18 @@ pub(super) fn fill(
     let mut copier = Copier::for_command("move", ProgressFile::open(Some(&path), "move", true)?)?;
     let was_finished = directory.state.stage == Stage::Finished;
     if !was_finished {
-        // A webhook that the new shard refuses must keep no job waiting in the directory.
-        let consumers_started = start_consumers(remote, &queues, &directory.state);
+        failed_jobs::import(remote, directory, &copies)?;
         import_jobs(remote, &mut copier, &queues, &mut copies)?;
-        consumers_started?;
+        reopen(remote, &queues, &directory.state)?;
+        // A webhook or schedule that the new shard refuses must not hold up the other steps.
+        let consumers_started = start_consumers(remote, &queues, &directory.state);
+        let schedules_moved =
+            schedules::relocate(remote, directory, |name| queues.contains_key(name));
         change_each(queues.keys(), |name| {
             let retention = queues[name].policy.retention;
             originals::restore_retention(remote, name, retention.map(|period| period.0))
         })?;
+        consumers_started.and(schedules_moved)?;
         check_arrival(remote, &copier.progress_file, &queues, &copies)?;
         directory.advance(Stage::Finished)?;
     }
@@ -67,6 +74,13 @@ pub(super) fn fill(
         mark.remove(remote)?;
     }
     print_counts(&copier.progress_file, &queues, &copies);
+    let failed = directory.state.imported_failed_jobs;
+    if failed > 0 {
+        print(&format!(
+            "unresolved failed jobs: {}\n",
+            with_commas(failed)
+        ));
+    }
     let repeated =
         copier.progress_file.into_duplicates().len() as u64 + directory.state.vanished_jobs;
     let repeats = match repeated {
@@ -102,19 +116,15 @@ fn recreated_queues(copies: &[JobCopy], state: &State) -> Result<Queues, Failure
     Ok(queues)
 }
 
-/// Creates all queues before any import, because clients reach the new shard from now on. This also
-/// replaces the defaults of a tube that a worker has already converted there.
+/// Creates all queues, paused. This also replaces the defaults of a tube that a worker has already
+/// converted in the new shard.
 fn create_queues(remote: &Remote, queues: &Queues, state: &State) -> Result<(), Failure> {
     notice("creating the queues in the new shard");
     let create = |name: &TubeName| {
         let queue = &queues[name];
         remote.call_when_routed(&PutQueue::request(name.clone(), queue.settings.clone()))?;
-        // Until a queue has its consumer again, any worker could take its jobs.
-        let pause_s = match queue.consumer {
-            Some(_) => u32::MAX,
-            None => state.originals[name].pause_left_s,
-        };
-        remote.set_pause(name, pause_s)
+        // A job that ran during the hold could not put its successor.
+        remote.set_pause(name, u32::MAX)
     };
     let mut by_depth = BTreeMap::<_, Vec<_>>::new();
     for name in queues.keys() {
@@ -173,7 +183,9 @@ fn import_jobs(
             let mut missing = jobs.to_vec();
             missing.retain(|job| !copier.progress_file.is_copied(job.header.job));
             if !missing.is_empty() {
-                lift_limits(remote, name).map_err(|error| error.failure.context(name))?;
+                remote
+                    .lift_limits(name)
+                    .map_err(|error| error.failure.context(name))?;
             }
             let mut rest = &missing[..];
             while !rest.is_empty() {
@@ -188,23 +200,25 @@ fn import_jobs(
                 remaining -= batch.len() as u64;
                 copier.record_moved(batch.len() as u64, remaining);
             }
-            // This does not depend on `missing`, because an earlier run may have ended just here.
-            set_limits(remote, name, &queues[name]).map_err(|error| error.failure.context(name))?;
         }
     }
     Ok(())
 }
 
-/// A queue can hold more jobs than it accepts, for example dead letters, or a backlog beside new
-/// jobs. Without a limit of its own, it would get the shard's `default_max_messages`.
-fn lift_limits(remote: &Remote, name: &TubeName) -> Result<(), ClientError> {
-    let change = ChangedSettings {
-        closed: Some(false),
-        max_messages: Some(Some(JSON_INTEGER_MAX)),
-        max_bytes: Some(None),
-        ..ChangedSettings::default()
-    };
-    remote.patch(name, change)
+/// Restores the limits, lets the producers in, and then the workers.
+fn reopen(remote: &Remote, queues: &Queues, state: &State) -> Result<(), Failure> {
+    notice("opening the queues");
+    change_each(queues.keys(), |name| {
+        set_limits(remote, name, &queues[name])
+    })?;
+    if state.has_hold {
+        Mark::hold(&state.reassignment.pattern).remove(remote)?;
+    }
+    change_each(queues.keys(), |name| match queues[name].consumer {
+        // Until the queue has its consumer again, any worker could take its jobs.
+        Some(_) => Ok(()),
+        None => remote.set_pause(name, state.originals[name].pause_left_s),
+    })
 }
 
 fn set_limits(remote: &Remote, name: &TubeName, queue: &SavedQueue) -> Result<(), ClientError> {

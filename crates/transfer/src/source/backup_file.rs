@@ -9,7 +9,10 @@ use std::{
 
 use trellis_cli::{exit::Failure, output::notice};
 use trellis_queue::{JobState, RoutingTable, Row};
-use trellis_rpc::codec::decode_row;
+use trellis_rpc::codec::{
+    decode_row,
+    history::{FailedJob, SavedHistory},
+};
 use trellis_store::{BackupError, BackupReader};
 use trellis_types::{GroupId, Timestamp, TubeName};
 use trellis_wire::binlog::{LoggedJob, State};
@@ -52,6 +55,26 @@ pub(crate) fn read_tubes(path: &Path, tubes: &BTreeSet<TubeName>) -> Result<File
     let (mut source, _) = read_selected(path, is_selected, false, Some(&mut bodies))?;
     source.bodies = BodyReader::Unpacked(bodies);
     Ok(source)
+}
+
+/// Passes the unresolved failed jobs of a backup to `visit`, one block at a time.
+pub(crate) fn read_failed_jobs(
+    path: &Path,
+    mut visit: impl FnMut(Vec<FailedJob>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let name = path.display().to_string();
+    let to_failure = |error: BackupError| backup_failure(&name, &error);
+    let file = File::open(path).map_err(|error| to_failure(BackupError::Read(error)))?;
+    let mut reader = BackupReader::open(BufReader::new(file)).map_err(to_failure)?;
+    while reader.next_block().map_err(to_failure)? {
+        let (_, history) = reader.content().map_err(to_failure)?;
+        let jobs = history.into_iter().filter_map(|part| match part {
+            SavedHistory::FailedJob(job) => Some(*job),
+            SavedHistory::Unreviewed(..) => None,
+        });
+        visit(jobs.collect())?;
+    }
+    Ok(())
 }
 
 /// The shard of which a backup was taken, and the routing table that it had.

@@ -28,6 +28,7 @@ use trellis_types::{Priority, Seconds};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{
+    bodies,
     consumers::{WebSocketWorker, post},
     shard_of, tube, when_linked,
 };
@@ -47,14 +48,25 @@ const WEBSOCKET_QUEUE: &str = "a.websocket";
 const COMMAND_QUEUE: &str = "a.command";
 const API_QUEUES: [&str; 3] = [HTTP_QUEUE, WEBSOCKET_QUEUE, COMMAND_QUEUE];
 
+/// These queues have no workers.
+const ORDERED_QUEUE: &str = "a.ordered";
+const SCHEDULED_QUEUE: &str = "a.scheduled";
+const FAILED_QUEUE: &str = "a.failed";
+
+const ORDERED_JOBS: u64 = 300;
+const FAILED_JOBS: u64 = 5;
+
 /// The steps that the command announces.
-const STEPS: [&str; 6] = [
+const STEPS: [&str; 9] = [
     "pausing",
     "copying",
     "deleting",
     "reassigning",
     "creating",
+    "recreating",
     "importing",
+    "opening",
+    "schedules",
 ];
 
 /// Paces the clients, so that they leave most of the backlog and of the processor.
@@ -190,6 +202,60 @@ fn fill(shell: &Shell, ledger: &Ledger) {
     assert_eq!(shell.get(DEAD_LETTER_QUEUE)["ready"], JOBS_PER_QUEUE);
     shell.ok("queues set a.0 --max-retries 100");
     shell.ok(&format!("queues pause {PAUSED_QUEUE}"));
+}
+
+/// Adds an ordered queue with a backlog, a schedule and failed jobs.
+fn fill_special_queues(shell: &Shell, ledger: &Ledger) {
+    shell.ok(&format!("queues create {ORDERED_QUEUE} --per-key-ordered"));
+    for _ in 0..ORDERED_JOBS {
+        wait_until("a send", || send_ordered(&shell.cluster, 0, ledger));
+    }
+    shell.ok(&format!("queues create {SCHEDULED_QUEUE}"));
+    let schedule = json!({ "cron": "* * * * *", "queue": SCHEDULED_QUEUE, "body": "tick" });
+    shell.api().expect_ok("PUT", "/schedules/tick", schedule);
+    shell.ok(&format!("tubes convert {FAILED_QUEUE}"));
+    for number in 0..FAILED_JOBS {
+        shell.give_up_on(FAILED_QUEUE, &number.to_string());
+    }
+}
+
+/// Sends the next message of one key, and tries again soon after a refusal.
+fn produce_in_order(cluster: &Cluster, ledger: &Ledger, random: &mut StdRng) -> io::Result<()> {
+    send_ordered(cluster, random_node(random), ledger)
+}
+
+/// Each attempt has a new number, because one without a response may have been stored.
+fn send_ordered(cluster: &Cluster, node: u16, ledger: &Ledger) -> io::Result<()> {
+    let number = ledger.next_number.fetch_add(1, Ordering::SeqCst);
+    let response = http_request(
+        cluster.api_address(node),
+        "POST",
+        &format!("/v1/queues/{ORDERED_QUEUE}/messages"),
+        &json!({ "body": number, "key": "k" }).to_string(),
+        Duration::from_secs(30),
+    )?;
+    if response.status != 200 {
+        return Err(io::Error::other(response.body));
+    }
+    ledger.acknowledge(number, ORDERED_QUEUE, "ready");
+    Ok(())
+}
+
+/// Checks that the schedule sends in the new shard, and that each failed job can be retried once.
+fn check_special_queues(shell: &Shell, new_shard: u16) {
+    let api = shell.api();
+    let run = api.expect_ok("POST", "/schedules/tick/run", Value::Null);
+    assert_eq!(shard_of(&run), u64::from(new_shard), "{run}");
+    for message in shell.messages(SCHEDULED_QUEUE, "ready") {
+        assert_eq!(message["body"], "tick");
+    }
+    assert_eq!(shell.get(FAILED_QUEUE)["failed_jobs"], FAILED_JOBS);
+    assert!(shell.messages(FAILED_QUEUE, "dead").is_empty());
+    let retry = format!("/queues/{FAILED_QUEUE}/failed-jobs/retry");
+    api.expect_ok("POST", &retry, json!({ "all": true, "force": true }));
+    let mut retried = bodies(shell, FAILED_QUEUE);
+    retried.sort_unstable();
+    assert_eq!(retried, Vec::from_iter(0..FAILED_JOBS));
 }
 
 /// Puts one job, like a web request. Some go to tubes that did not exist before the move.
@@ -387,6 +453,7 @@ fn check_seed(seed: u64) {
     });
     let ledger = Ledger::default();
     fill(&shell, &ledger);
+    fill_special_queues(&shell, &ledger);
 
     let line = format!("tubes relocate a.* --group {new_shard} --dir move --yes");
     let mut command_worker = start_command_worker(&shell);
@@ -395,6 +462,7 @@ fn check_seed(seed: u64) {
         for client in [
             produce,
             produce,
+            produce_in_order,
             work,
             work,
             work_over_http,
@@ -425,6 +493,7 @@ fn check_seed(seed: u64) {
     let runs = runs_of_command_worker(&shell);
     ledger.runs.lock().expect("a lock").extend(runs);
     check_jobs(&shell, ledger, victim, new_shard, &report);
+    check_special_queues(&shell, new_shard);
 }
 
 fn check_jobs(shell: &Shell, ledger: Ledger, victim: Victim, new_shard: u16, report: &str) {
@@ -443,6 +512,9 @@ fn check_jobs(shell: &Shell, ledger: Ledger, victim: Victim, new_shard: u16, rep
     let mut stored = BTreeMap::<_, Vec<_>>::new();
     for queue in list["queues"].as_array().expect("queues") {
         let name = text(&queue["name"]);
+        if name == SCHEDULED_QUEUE {
+            continue;
+        }
         for state in ["ready", "delayed", "dead"] {
             // The dead letters of this queue are listed in their own queue too.
             if name == "a.0" && state == "dead" {
@@ -474,14 +546,20 @@ fn check_jobs(shell: &Shell, ledger: Ledger, victim: Victim, new_shard: u16, rep
             ),
         }
         let may_run = place.1 == "ready" && place.0 != PAUSED_QUEUE;
-        // A new job can reach the paused queue's name before the move has paused it in the new
-        // shard.
+        // If a placement fails after the paused queue was deleted, its name is a plain tube until
+        // the next round.
         let is_new = *number >= QUEUES * JOBS_PER_QUEUE;
         assert!(
             may_run || is_new || !has_run.contains(number),
             "job {number} of {place:?} has run"
         );
     }
+
+    // An interruption can repeat a batch, so only the first occurrence of a job counts.
+    let mut seen = BTreeSet::new();
+    let mut order = bodies(shell, ORDERED_QUEUE);
+    order.retain(|number| acknowledged.contains_key(number) && seen.insert(*number));
+    assert!(order.is_sorted(), "the key is out of order: {order:?}");
 
     let occurrences = runs.len() + stored.values().map(Vec::len).sum::<usize>();
     let distinct = has_run.iter().chain(stored.keys()).collect::<BTreeSet<_>>();

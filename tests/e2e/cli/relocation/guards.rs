@@ -3,12 +3,14 @@
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::TcpStream,
+    process::Command,
 };
 
 use rand::{RngExt as _, SeedableRng as _, distr::Alphanumeric, rngs::StdRng};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use trellis_testkit::{Client, Release, user::text, wait_until};
+use trellis_wire::beanstalk::Request;
 
 use super::{MOVE, bodies, consumers::WebSocketWorker, tube, two_shards, two_shards_with};
 use crate::cli::{ChildGuard, Outcome, Shell, binary};
@@ -35,7 +37,11 @@ fn assert_serves(shell: &Shell, name: &str) {
     let queue = shell.get(name);
     assert_eq!(queue["pause_left_s"], 0, "{queue}");
     assert_eq!(queue["settings"]["closed"], false, "{queue}");
-    assert!(!shell.ok("group list").out.contains("trellis-move"));
+    let rules = shell.ok("group list").out;
+    assert!(
+        !rules.contains("trellis-move") && !rules.contains("trellis-hold"),
+        "{rules}"
+    );
 }
 
 #[test]
@@ -80,6 +86,64 @@ fn a_move_whose_mark_was_removed_does_not_continue() {
     shell
         .run(&format!("{MOVE} --yes"), "")
         .expect_exit(1, "imported by hand");
+}
+
+#[test]
+fn a_hold_refuses_everything_but_imports() {
+    let shell = two_shards();
+    shell.ok("tubes place a.* --group 1");
+    shell.ok("queues create a.mail");
+    shell.ok("tubes place trellis-hold.a.* --group 1");
+    for line in ["queues send a.mail 1", "tubes put a.plain 1"] {
+        let refused = shell.run(line, "");
+        assert!(refused.err.contains("being assigned"), "{refused:?}");
+    }
+    let import = json!({ "messages": [{ "body_base64": "Mg==" }] });
+    shell
+        .api()
+        .expect_ok("POST", "/queues/a.mail/import", import);
+    shell.ok("tubes unplace trellis-hold.a.*");
+    shell.ok("queues send a.mail 3");
+    assert_eq!(bodies(&shell, "a.mail"), [2, 3]);
+}
+
+#[test]
+fn a_schedule_that_becomes_due_during_an_interruption_runs_once() {
+    let shell = two_shards();
+    shell.ok("queues create a.mail");
+    wait_until("a schedule in the near future", || {
+        let date = Command::new("date")
+            .args(["-u", "-d", "+5 seconds", "+%FT%TZ"])
+            .output();
+        let at = String::from_utf8(date.expect("date").stdout).expect("text");
+        let schedule = json!({ "at": at.trim(), "queue": "a.mail", "body": 7 });
+        let (status, response) = shell.api().request("PUT", "/schedules/once", &schedule);
+        (status == 200).then_some(()).ok_or(response)
+    });
+    shell.kill_move_at("reassigning");
+    wait_until("the time of the schedule", || {
+        let (_, schedule) = shell.api().request("GET", "/schedules/once", &Value::Null);
+        schedule["last_status"]
+            .is_string()
+            .then_some(())
+            .ok_or(schedule)
+    });
+    shell.relocate();
+    assert_eq!(bodies(&shell, "a.mail"), [7]);
+}
+
+#[test]
+fn a_paused_tube_is_not_placed_and_moves_with_its_pause() {
+    let shell = two_shards();
+    let mut worker = Client::for_tube(shell.cluster.address(0), &tube("a.mail")).expect("a client");
+    let job = worker.put("1", 0).expect("a put");
+    shell.ok("queues pause a.mail --for 1h");
+    worker.request(&Request::Delete(job)).expect("a delete");
+    shell
+        .run("tubes place a.* --group 1", "")
+        .expect_exit(1, "a.mail is paused");
+    shell.relocate();
+    assert_ne!(shell.get("a.mail")["pause_left_s"], 0);
 }
 
 #[test]

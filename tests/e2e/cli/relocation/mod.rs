@@ -112,19 +112,20 @@ impl Shell {
 
 #[test]
 fn a_move_keeps_settings_and_jobs_and_its_plan_names_what_it_loses() {
-    check_move(&two_shards());
+    check_move(&two_shards(), false);
 }
 
 mod release_01071ffd {
     use super::*;
 
     #[test]
-    fn moves_a_tenant() {
-        check_move(&when_linked(Shell::with_server(&Release::V0_8.binary(), 2)));
+    fn moves_a_tenant_unless_it_would_lose_order_or_failed_jobs() {
+        let shell = when_linked(Shell::with_server(&Release::V0_8.binary(), 2));
+        check_move(&shell, true);
     }
 }
 
-fn check_move(shell: &Shell) {
+fn check_move(shell: &Shell, has_old_nodes: bool) {
     let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
     for line in [
         "queues create a.ledger --per-key-ordered --max-retries 0 --dead-letter-queue a.z --create-dead-letter-queue",
@@ -153,6 +154,32 @@ fn check_move(shell: &Shell) {
         shell.ok(line);
     }
     shell.give_up_on("a.failing", "10");
+    if has_old_nodes {
+        let refused = |reason| {
+            shell
+                .run(&format!("{MOVE} --yes"), "")
+                .expect_exit(1, reason)
+        };
+        refused("a.failing would lose its failed jobs");
+        let dismiss = "/queues/a.failing/failed-jobs/dismiss";
+        shell
+            .api()
+            .expect_ok("POST", dismiss, json!({ "all": true }));
+        refused("a.ledger would lose the order of its keys");
+        let unordered = json!({ "per_key": { "ordered": false } });
+        shell
+            .api()
+            .expect_ok("PATCH", "/queues/a.ledger", unordered);
+    }
+    let failed_jobs = || {
+        let found = shell.get("a.failing/search?state=failed&unresolved=true");
+        let messages = found["messages"].as_array().expect("messages").iter();
+        let kept =
+            messages.map(|job| ["body", "priority", "error"].map(|field| job[field].clone()));
+        kept.collect::<Vec<_>>()
+    };
+    let failed_before = failed_jobs();
+    assert_eq!(failed_before.is_empty(), has_old_nodes);
     let queues = [
         "a.ledger", "a.z", "a.closed", "a.paused", "a.sqs", "a.hook", "a.stays", "b.other",
     ];
@@ -163,11 +190,9 @@ fn check_move(shell: &Shell) {
         "will be converted",
         "stays closed",
         "stays paused",
-        "unresolved failed jobs: 1",
         "job IDs",
         "history",
         "nightly",
-        "overtake",
         "Producers are refused for about",
         "would move 7 jobs",
     ] {
@@ -192,6 +217,7 @@ fn check_move(shell: &Shell) {
             "{queue}"
         );
     }
+    assert_eq!(failed_jobs(), failed_before);
     assert!(shell.get("a.paused")["pause_left_s"].as_u64() <= Some(3_600));
     shell.ok("queues send a.hook 11");
     wait_until("a webhook", || receiver.deliveries().pop().ok_or(()));
@@ -206,7 +232,11 @@ fn check_move(shell: &Shell) {
         .expect_exit(64, "its own directory");
     shell.ok("tubes relocate a.* --group 0 --dir back --yes");
     assert_eq!(shell.snapshot(&queues), before);
+    assert_eq!(failed_jobs(), failed_before);
     shell.run(MOVE, "").expect_exit(64, "has finished");
+    shell
+        .api()
+        .expect_ok("POST", "/schedules/nightly/run", Value::Null);
 }
 
 #[test]
@@ -366,8 +396,6 @@ fn late_arrivals_are_copied_and_do_not_replace_the_settings() {
     shell.ok("queues create a.mail --max-retries 9 --processing-timeout 5");
     shell.ok("queues send a.mail 1");
     let settings = shell.get("a.mail")["settings"].clone();
-    // The placement cannot be requested while this one waits for its tube.
-    shell.ok("tubes put blocker 0");
     let mut worker = Client::for_tube(shell.cluster.address(0), &tube("a.mail")).expect("a client");
     let running = worker.put("0", 0).expect("a put");
     worker
@@ -378,13 +406,8 @@ fn late_arrivals_are_copied_and_do_not_replace_the_settings() {
         let queue = shell.get("a.mail");
         (queue["pause_left_s"] != 0).then_some(()).ok_or(queue)
     });
-    let blocker = shell.start("tubes place blocker --group 1 --wait 20s", "");
-    wait_until("the other placement", || {
-        let list = shell.ok("group list").out;
-        list.contains("being placed").then_some(()).ok_or(list)
-    });
-    let held_back = shell.run("tubes put blocker 1", "");
-    assert!(held_back.err.contains("being assigned"), "{held_back:?}");
+    // The move cannot delete a queue that is in use, so its placement cannot succeed.
+    shell.ok("queues create blocker --dead-letter-queue a.mail");
     worker.request(&Request::Delete(running)).expect("a delete");
     wait_until("the deletion of the copied job", || {
         let queue = shell.get("a.mail");
@@ -393,8 +416,7 @@ fn late_arrivals_are_copied_and_do_not_replace_the_settings() {
     drop(command);
     shell.ok("queues set a.mail --closed=false");
     shell.ok("queues send a.mail 2");
-    shell.ok("tubes clear blocker --yes");
-    Outcome::wait_for(blocker).expect_exit(0, "now belongs");
+    shell.ok("queues delete blocker --yes");
     // The killed move may have requested the tenant's placement, which holds back the tenant's puts
     // until it is rolled back. Placements run one at a time, so placing `blocker` waits for that.
     shell.ok("tubes place blocker --group 1");
@@ -437,6 +459,7 @@ fn a_move_that_is_killed_at_any_step_is_finished_by_the_same_command() {
         "reassigning",
         "creating",
         "importing",
+        "opening",
     ] {
         shell.kill_move_at(step);
         let report = shell.relocate();

@@ -91,13 +91,12 @@ mod nightly {
                 first.run(&steps.command(step));
             }
             let rules = first.run("trellis group list");
-            let mut words = rules.split_whitespace();
-            let mark = words.find(|word| word.starts_with("trellis-move."));
-            first.run(
-                &steps
-                    .with("RULE", mark.expect("the mark"))
-                    .command("unplace"),
-            );
+            for prefix in ["trellis-hold.", "trellis-move."] {
+                let mut words = rules.split_whitespace();
+                let rule = words.find(|word| word.starts_with(prefix)).expect("a rule");
+                let step = Procedure::read("relocate-by-hand").with("RULE", rule);
+                first.run(&step.command("unplace"));
+            }
             jobs.take_once(&first);
         });
     }
