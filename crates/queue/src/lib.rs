@@ -38,7 +38,7 @@ pub use command::{
 pub use entry::{Batch, BatchItem, Entry, EntryContent};
 pub use id::TubeId;
 pub use level::{FEATURE_LEVEL, Feature, SERVING_LEVEL};
-pub use machine::{ImportSize, LoadError, Machine, TubeCursor, WaitingCursor};
+pub use machine::{ImportSize, LoadError, Machine, RestoredHistory, TubeCursor, WaitingCursor};
 pub use reply::{
     BatchStatus, CommandReply, CommandStatus, DiscardReason, Event, Outcome, Resumed, Timing,
     TimingKind,

@@ -16,4 +16,4 @@ pub use directory::with_latest;
 pub(crate) use download::{probe_copy, save_tubes};
 pub(crate) use files::BackupTarget;
 pub use reader::{backup_failure, open};
-pub use summary::BackupSummary;
+pub use summary::{BackupSummary, job_counts};

@@ -12,9 +12,8 @@ pub use streams::{
     write_stdout,
 };
 pub use table::{align_columns, optional_cell};
-pub(crate) use text::{
-    excerpt, failed_job_count, one_line, setting_change, unreachable_groups_warning,
-};
+pub(crate) use text::{excerpt, one_line, setting_change, unreachable_groups_warning};
 pub use text::{
-    format_duration, format_milliseconds, job_count, message_count, setting_text, value_text,
+    failed_job_count, format_duration, format_milliseconds, job_count, message_count, setting_text,
+    value_text,
 };

@@ -23,7 +23,7 @@ pub fn job_count(jobs: u64) -> String {
 }
 
 /// Formats a count as `1 failed job` or `3 failed jobs`.
-pub(crate) fn failed_job_count(jobs: u64) -> String {
+pub fn failed_job_count(jobs: u64) -> String {
     job_count(jobs).replace(' ', " failed ")
 }
 

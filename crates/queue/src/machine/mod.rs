@@ -43,6 +43,7 @@ use crate::{
     managed::{Attributes, MessageGroupId},
 };
 
+pub use apply::RestoredHistory;
 pub use load::error::LoadError;
 pub use query::TubeCursor;
 pub use state::{WaitingCursor, import_size::ImportSize};

@@ -292,7 +292,7 @@ pub struct SegmentRecord {
 /// A summary of consecutive history records of one queue, which are deleted together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistorySegment {
-    /// The time of the first record.
+    /// The time of the first record. A restore adds the backup's age to this and to `last_at`.
     pub first_at: Timestamp,
     /// The time of the last record.
     pub last_at: Timestamp,

@@ -14,15 +14,18 @@
 //! Numbers are big-endian. Those marked `!` are inverted, so that a forward scan of a segment
 //! returns the highest message IDs first.
 
-use std::{io, ops::Range};
+mod failed_jobs;
+mod saved;
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message as _;
 use trellis_queue::{
     TubeId,
     managed::{
-        Attempt, AttemptOutcome, ExitReason, FailedJobMove, FailureSummary, HistoryRecord,
-        HistorySegment, HistorySegmentRow, MessageExit, RecordLocation, SegmentKind, SegmentRecord,
+        Attempt, AttemptOutcome, ExitReason, FailureSummary, HistoryRecord, HistorySegment,
+        HistorySegmentRow, MessageExit, RecordLocation, SegmentKind, SegmentRecord,
     },
 };
 use trellis_types::{JobId, Priority, Seconds, Timestamp};
@@ -33,6 +36,9 @@ use super::{
     tube_name, worker,
 };
 use crate::pb::{self, history_record::Reason};
+
+pub use failed_jobs::{Visitor, move_failed_jobs};
+pub use saved::{FailedJob, SavedHistory, save_history};
 
 /// Identifies a history record within its segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,14 +117,7 @@ pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, 
         job: record.job,
         position: stored.position,
     };
-    let exit = record.exit.as_ref().map(encode_exit);
-    let value = pb::HistoryRecord {
-        at: record.at.0,
-        attempt: record.attempt.as_ref().map(encode_attempt),
-        body: kept_part(exit.as_ref(), body),
-        exit,
-    };
-    put(key(stored.segment, None, id), value.encode_to_vec());
+    put(key(stored.segment, None, id), encode_value(record, body));
     if record.is_failed_job() {
         put(key(stored.segment, Some(IndexTerm::FAILED), id), Vec::new());
     }
@@ -145,93 +144,15 @@ pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, 
     }
 }
 
-/// Receives the keys and values of a scan in key order, and returns false to end the scan.
-pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
-
-/// Copies the unresolved failed jobs of a segment that is about to be deleted (`moved.source`) to a
-/// retained segment (`moved.target`). It reads them with `scan`, and calls `write` with the exit
-/// and the latest report of each job, at their new locations (ADR 0040).
-pub fn move_failed_jobs(
-    moved: FailedJobMove,
-    scan: impl Fn(Range<Vec<u8>>, &mut Visitor<'_>) -> io::Result<()>,
-    mut write: impl FnMut(&SegmentRecord, Bytes) -> io::Result<()>,
-) -> io::Result<()> {
-    let first_key = |term, job| key(moved.source, term, RecordId::first_of(JobId(job)));
-    let term = Some(IndexTerm::FAILED);
-    let mut exits = Vec::new();
-    scan(
-        first_key(term, u64::MAX)..first_key(term, 0),
-        &mut |key: &[u8], _: &[u8]| {
-            exits.extend(RecordId::from_key(key));
-            true
-        },
-    )?;
-    for RecordId { job, position } in exits {
-        let mut found = FailedJobRecords::default();
-        let mut result = Ok(());
-        let keys = first_key(None, job.0)..first_key(None, job.0 - 1);
-        scan(keys, &mut |key: &[u8], value: &[u8]| {
-            if let Some(id) = RecordId::from_key(key) {
-                result = decode(job, value)
-                    .map(|(record, body)| found.add(position, id.position, record, body));
-            }
-            // The scan goes back in time, and older attempts are not kept.
-            result.is_ok() && (found.exit.is_none() || found.report.is_none())
-        })?;
-        result.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        if found.is_resolved || !found.has_failed {
-            continue;
-        }
-        let Some((exit, body)) = found.exit else {
-            continue;
-        };
-        let relocate = |position: u64, record| SegmentRecord {
-            segment: moved.target,
-            position: moved.offset + position,
-            record,
-        };
-        let exit = relocate(position, exit);
-        write(&exit, body)?;
-        if let Some((position, mut report)) = found.report {
-            if let Some(attempt) = &mut report.attempt {
-                // This makes `encode` index the exit as a failed job.
-                attempt.failed_exit = Some(RecordLocation {
-                    segment: exit.segment,
-                    position: exit.position,
-                });
-            }
-            write(&relocate(position, report), Bytes::new())?;
-        }
-    }
-    Ok(())
-}
-
-/// What one segment contains about a job that its index lists as failed.
-#[derive(Default)]
-struct FailedJobRecords {
-    exit: Option<(HistoryRecord, Bytes)>,
-    /// The latest report, with its position.
-    report: Option<(u64, HistoryRecord)>,
-    /// Whether a record shows that the job has failed. The index of failed jobs is keyed by a hash,
-    /// so it can also lead to a job that has not.
-    has_failed: bool,
-    is_resolved: bool,
-}
-
-impl FailedJobRecords {
-    /// Adds the job's next older record.
-    fn add(&mut self, exit_position: u64, position: u64, record: HistoryRecord, body: Bytes) {
-        self.is_resolved |= record.resolution().is_some();
-        if position == exit_position {
-            self.has_failed |= record.is_failed_job();
-            self.exit = Some((record, body));
-        } else if let Some(attempt) = &record.attempt
-            && attempt.outcome == AttemptOutcome::Reported
-        {
-            self.has_failed |= attempt.failed_exit.is_some();
-            self.report.get_or_insert((position, record));
-        }
-    }
+fn encode_value(record: &HistoryRecord, body: Bytes) -> Vec<u8> {
+    let exit = record.exit.as_ref().map(encode_exit);
+    let value = pb::HistoryRecord {
+        at: record.at.0,
+        attempt: record.attempt.as_ref().map(encode_attempt),
+        body: kept_part(exit.as_ref(), body),
+        exit,
+    };
+    value.encode_to_vec()
 }
 
 /// Cuts `body` if the record keeps only its prefix.

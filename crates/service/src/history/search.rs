@@ -212,7 +212,8 @@ impl Search {
 
     fn overlaps(&self, segment: &HistorySegment) -> bool {
         self.calendar.unix_ms(segment.last_at) >= self.period.start
-            && self.calendar.unix_ms(segment.first_at) < self.period.end
+            // A restore postpones the times of a segment with failed jobs, but not of its records.
+            && (self.calendar.unix_ms(segment.first_at) < self.period.end || segment.unresolved() > 0)
     }
 
     async fn add_live(

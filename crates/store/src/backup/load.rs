@@ -2,21 +2,38 @@
 
 use std::io::{self, Read};
 
-use trellis_queue::{Machine, Row};
+use bytes::Bytes;
+use trellis_queue::{Machine, RestoredHistory, Row, managed::SegmentRecord};
 use trellis_rpc::{codec::decode_row, pb};
 
 use super::{BackupError, BackupReader};
 
+/// A verified part of a backup.
+pub(super) enum Part<'a> {
+    /// A row with its record.
+    Row(&'a Row, pb::BackupRecord),
+    /// The history records of one block, with their bodies.
+    History(Vec<(SegmentRecord, Bytes)>),
+}
+
 /// Reads the rest of a backup and returns its state machine. This verifies the checksums of blocks
 /// and bodies, the job counts and the digest. It needs as much memory as a node with the same jobs.
 ///
-/// `on_row` receives each row with its record, and its errors become [`BackupError::Write`].
 /// `on_block` is called whenever a block has been read.
 pub fn load_backup<R: Read>(
     reader: &mut BackupReader<R>,
-    mut on_row: impl FnMut(&Row, pb::BackupRecord) -> io::Result<()>,
-    mut on_block: impl FnMut(&BackupReader<R>),
+    on_block: impl FnMut(&BackupReader<R>),
 ) -> Result<Machine, BackupError> {
+    load_parts(reader, |_| Ok(()), on_block).map(|(machine, _)| machine)
+}
+
+/// Like [`load_backup`], but passes each part to `on_part`, whose errors become
+/// [`BackupError::Write`]. It also returns the totals of the history.
+pub(super) fn load_parts<R: Read>(
+    reader: &mut BackupReader<R>,
+    mut on_part: impl FnMut(Part<'_>) -> io::Result<()>,
+    mut on_block: impl FnMut(&BackupReader<R>),
+) -> Result<(Machine, RestoredHistory), BackupError> {
     let only_tubes = &reader.header().only_tubes;
     if !only_tubes.is_empty() {
         return Err(BackupError::OnlyTubes(only_tubes.clone()));
@@ -24,19 +41,27 @@ pub fn load_backup<R: Read>(
     // `Machine::load` takes an infallible iterator, so the first error ends the iteration and is
     // checked afterwards.
     let mut first_error = None;
+    let mut history = RestoredHistory::default();
     let mut records = Vec::new().into_iter();
     let mut next_row = || -> Result<Option<Row>, BackupError> {
         loop {
             if let Some(record) = records.next() {
                 let row = decode_and_verify(&record)?;
-                on_row(&row, record).map_err(BackupError::Write)?;
+                on_part(Part::Row(&row, record)).map_err(BackupError::Write)?;
                 return Ok(Some(row));
             }
             if !reader.next_block()? {
                 return Ok(None);
             }
             on_block(reader);
-            records = reader.records()?.into_iter();
+            let (rows, saved) = reader.content()?;
+            records = rows.into_iter();
+            if !saved.is_empty() {
+                let stored = saved
+                    .into_iter()
+                    .flat_map(|part| part.restore(&mut history));
+                on_part(Part::History(stored.collect())).map_err(BackupError::Write)?;
+            }
         }
     };
     let machine = Machine::load(std::iter::from_fn(|| {
@@ -55,17 +80,35 @@ pub fn load_backup<R: Read>(
         return Err(BackupError::damaged("the state", detail));
     }
     let server = machine.server();
-    let actual = [server.ready, server.reserved, server.delayed, server.buried];
-    let expected = reader
-        .trailer()
-        .map(|end| [end.ready, end.reserved, end.delayed, end.buried]);
+    let actual = [
+        server.ready,
+        server.reserved,
+        server.delayed,
+        server.buried,
+        history.failed_jobs(),
+    ];
+    let expected = reader.trailer().map(|end| {
+        [
+            end.ready,
+            end.reserved,
+            end.delayed,
+            end.buried,
+            end.failed_jobs(),
+        ]
+    });
     if expected != Some(actual) {
         return Err(BackupError::damaged(
             "the trailer",
             "the job counts do not match",
         ));
     }
-    Ok(machine)
+    if !history.belongs_to(&machine) {
+        return Err(BackupError::damaged(
+            "the history",
+            "a record has no segment",
+        ));
+    }
+    Ok((machine, history))
 }
 
 /// Decodes a record's row, and checks that the body matches the length and checksum in it. Only a

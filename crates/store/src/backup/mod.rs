@@ -1,5 +1,5 @@
 //! Writes, reads and restores backups. A backup has all rows and bodies of the state at one applied
-//! index, in a format that is independent of RocksDB.
+//! index, and its unresolved failed jobs, in a format that is independent of RocksDB.
 //!
 //! The file consists of a header, *blocks* of rows, and a trailer. Each block is a zstd frame,
 //! preceded by a *marker* with its number, length and checksum. The header and the trailer are

@@ -8,7 +8,7 @@ use trellis_consensus::UnsupportedLevelError;
 use trellis_queue::Row;
 use trellis_rpc::{
     ClusterId,
-    codec::decode_row,
+    codec::{decode_row, history::SavedHistory},
     pb::{self, backup_marker::Marker},
 };
 use trellis_types::GroupId;
@@ -161,18 +161,31 @@ impl<R: Read> BackupReader<R> {
         }
     }
 
-    /// Decompresses and decodes the current block.
+    /// Decompresses the current block, and returns its rows.
     pub fn records(&self) -> Result<Vec<pb::BackupRecord>, BackupError> {
-        let damaged = |error: &dyn std::fmt::Display| {
-            BackupError::damaged(format!("block {}", self.block.number), error)
-        };
+        Ok(self.decompress()?.records)
+    }
+
+    /// Decompresses the current block, and returns its rows and its parts of message history. Those
+    /// follow all rows of the backup.
+    pub fn content(&self) -> Result<(Vec<pb::BackupRecord>, Vec<SavedHistory>), BackupError> {
+        let block = self.decompress()?;
+        let history = SavedHistory::decode(&block).map_err(|error| self.damaged_block(error))?;
+        Ok((block.records, history))
+    }
+
+    fn decompress(&self) -> Result<pb::BackupRecords, BackupError> {
         let decompressed = zstd::bulk::decompress(
             &self.raw[self.block_start..],
             self.block.uncompressed_bytes as usize,
         )
-        .map_err(|error| damaged(&error))?;
-        let records = pb::BackupRecords::decode(Bytes::from(decompressed));
-        Ok(records.map_err(|error| damaged(&error))?.records)
+        .map_err(|error| self.damaged_block(error))?;
+        pb::BackupRecords::decode(Bytes::from(decompressed))
+            .map_err(|error| self.damaged_block(error))
+    }
+
+    fn damaged_block(&self, detail: impl std::fmt::Display) -> BackupError {
+        BackupError::damaged(format!("block {}", self.block.number), detail)
     }
 
     /// Reads the meta row, with which the backups of all releases begin.

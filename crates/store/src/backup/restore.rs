@@ -8,14 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read};
 use std::path::Path;
+use std::time::Duration;
 
 use prost::Message as _;
 use trellis_consensus::{Member, Membership, Position};
-use trellis_queue::{FEATURE_LEVEL, Key, Machine, MetaRow, ReplacedCluster, Row};
+use trellis_queue::{FEATURE_LEVEL, Key, Machine, MetaRow, ReplacedCluster, RestoredHistory, Row};
 use trellis_rpc::{ClusterId, codec::append_row, pb};
 use trellis_types::{Epoch, GroupId, NodeId, Timestamp};
 
-use super::{BackupError, BackupReader, load::load_backup};
+use super::{
+    BackupError, BackupReader,
+    load::{Part, load_parts},
+};
 use crate::data_dir::{self, RESTORE_MARKER};
 use crate::free_space::free_space;
 use crate::id_gap::id_gap;
@@ -34,6 +38,8 @@ pub struct NewNode {
     pub name: String,
     /// The node's peer address.
     pub address: String,
+    /// How much of the time since the backup the node will count as downtime.
+    pub downtime: Duration,
 }
 
 /// The result of a successful restore.
@@ -45,6 +51,10 @@ pub struct RestoreSummary {
     pub node: NodeId,
     /// The number of restored jobs.
     pub jobs: u64,
+    /// The number of restored failed jobs.
+    pub failed_jobs: u64,
+    /// The number of failed jobs that the cluster had, but the backup lacks.
+    pub missing_failed_jobs: u64,
     /// The restored shard, or `None` if the cluster is not sharded.
     pub group: Option<GroupId>,
 }
@@ -157,7 +167,8 @@ fn unpack<R: Read>(
 
     let mut state =
         StateImport::create(dir, position, membership, options).map_err(BackupError::Write)?;
-    let mut machine = load_backup(reader, |row, record| state.add_row(row, record), on_block)?;
+    let (mut machine, history) = load_parts(reader, |part| state.add(part), on_block)?;
+    let expired_before = machine.expired_failed_jobs();
     let identity = StoredIdentity {
         node: id,
         name: node.name.clone(),
@@ -171,7 +182,7 @@ fn unpack<R: Read>(
         unbound_from: None,
     };
     let mut finish = || {
-        state.finish(&mut machine, &header)?;
+        state.finish(&mut machine, &history, &header, node.downtime)?;
         let log = SegmentLog::open(&dir.join("log"), &options.log)?;
         let mut ops = vec![identity.to_log_op()];
         ops.extend(empty_log_ops(position, id));
@@ -193,6 +204,8 @@ fn unpack<R: Read>(
         cluster,
         node: id,
         jobs: server.ready + server.reserved + server.delayed + server.buried,
+        failed_jobs: history.failed_jobs(),
+        missing_failed_jobs: machine.expired_failed_jobs() - expired_before,
         group: machine.routing().map(|_| machine.group()),
     })
 }
@@ -236,6 +249,18 @@ impl StateImport {
         })
     }
 
+    fn add(&mut self, part: Part<'_>) -> io::Result<()> {
+        match part {
+            Part::Row(row, record) => self.add_row(row, record),
+            Part::History(records) => {
+                for (stored, body) in records {
+                    self.window.add_record(stored, body);
+                }
+                self.write_window()
+            }
+        }
+    }
+
     fn add_row(&mut self, row: &Row, record: pb::BackupRecord) -> io::Result<()> {
         let window = &mut self.window;
         let start = window.encoded_rows.len();
@@ -267,12 +292,19 @@ impl StateImport {
     /// Adapts the state to the new cluster and flushes it. `machine` must have been loaded from the
     /// same rows.
     ///
-    /// This discards the message history, raises the feature level, skips job IDs, pauses
-    /// retention, and records the cluster that wrote the backup as replaced.
-    fn finish(&mut self, machine: &mut Machine, header: &pb::BackupHeader) -> io::Result<()> {
+    /// This reduces the message history to `history`, raises the feature level, skips job IDs,
+    /// pauses retention, and records the cluster that wrote the backup as replaced.
+    fn finish(
+        &mut self,
+        machine: &mut Machine,
+        history: &RestoredHistory,
+        header: &pb::BackupHeader,
+        downtime: Duration,
+    ) -> io::Result<()> {
         let backup_time = Timestamp(header.cluster_time_ms);
         self.write_window()?;
-        for key in machine.discard_history() {
+        let age_ms = u64::try_from(downtime.as_millis()).unwrap_or(u64::MAX);
+        for key in machine.restore_history(history, backup_time, age_ms) {
             let buffer = &mut self.window.encoded_rows;
             let start = buffer.len();
             let row = machine.row(key).map(|row| append_row(&row, buffer));
@@ -285,6 +317,9 @@ impl StateImport {
         // At an older level, the first entry would count every delivery in the backup as timed out.
         new_meta.raise_level(FEATURE_LEVEL);
         new_meta.skip_ids(id_gap(machine));
+        // The gap in history is recorded already. A leader that found another cluster's ID would
+        // record one that also hides whether the failed jobs have run again.
+        new_meta.history_cluster_id = 0;
         if let Some(cluster) = source_cluster(header) {
             new_meta.record_replaced(ReplacedCluster {
                 group: machine.group(),

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::message;
 use trellis_queue::{JobRow, JobState};
+use trellis_rpc::codec::history::SavedHistory;
 use trellis_rpc::pb::{self, backup_marker::Marker};
 use zstd::bulk::Compressor;
 
@@ -41,7 +42,10 @@ impl<'a> BackupWriter<'a> {
             out,
             compressor,
             block: Vec::with_capacity(BLOCK_BYTES),
-            trailer: pb::BackupTrailer::default(),
+            trailer: pb::BackupTrailer {
+                failed_jobs: Some(0),
+                ..pb::BackupTrailer::default()
+            },
             jobs: 0,
         })
     }
@@ -67,6 +71,19 @@ impl<'a> BackupWriter<'a> {
             &pb::BackupRecord { row, body },
             &mut self.block,
         );
+        self.close_block_if_full()
+    }
+
+    /// Adds a part of message history, which must follow all rows. Returns its uncompressed size.
+    pub(crate) fn add_history(&mut self, part: SavedHistory) -> io::Result<usize> {
+        let content = part.encode();
+        *self.trailer.failed_jobs.get_or_insert(0) += content.failed_jobs.len() as u64;
+        content.encode(&mut self.block)?;
+        self.close_block_if_full()?;
+        Ok(content.encoded_len())
+    }
+
+    fn close_block_if_full(&mut self) -> io::Result<()> {
         if self.block.len() < BLOCK_BYTES {
             return Ok(());
         }

@@ -12,6 +12,7 @@ use trellis_types::{NodeId, Timestamp};
 
 use super::RocksStateStore;
 use super::read_view::{ReadView, StoredRow};
+use super::saved_history::read_history;
 use super::tube_rows::rows_of_tubes;
 use crate::backup::BackupWriter;
 use crate::codec;
@@ -45,8 +46,42 @@ pub struct BackupMetadata {
     pub only_tubes: Option<String>,
 }
 
-/// The number of rows between two calls of `may_continue`.
+/// The number of rows or parts of history between two calls of `may_continue`.
 const ROWS_PER_CHECK: u64 = 10_000;
+
+/// Why a backup ends early.
+enum Interruption {
+    /// The state cannot be read, which stops the store.
+    Read(io::Error),
+    /// The node cannot complete the backup, and tells the reader why.
+    Refusal(io::Error),
+    /// The reader is gone.
+    Write(io::Error),
+}
+
+impl From<io::Error> for Interruption {
+    fn from(error: io::Error) -> Self {
+        Self::Read(error)
+    }
+}
+
+/// Limits the rate of a backup, and asks periodically whether it may continue.
+struct Pace<'a> {
+    limiter: RateLimiter,
+    rows: u64,
+    may_continue: &'a dyn Fn() -> Result<(), String>,
+}
+
+impl Pace<'_> {
+    fn after_row(&mut self, bytes: usize) -> Result<(), Interruption> {
+        self.limiter.throttle(bytes);
+        self.rows += 1;
+        if !self.rows.is_multiple_of(ROWS_PER_CHECK) {
+            return Ok(());
+        }
+        (self.may_continue)().map_err(|reason| Interruption::Refusal(io::Error::other(reason)))
+    }
+}
 
 impl RocksStateStore {
     /// Closes the open window, and returns the position for [`Self::write_backup`]. This does not
@@ -105,43 +140,54 @@ impl RocksStateStore {
 
         let mut backup = BackupWriter::new(header, out)?;
         backup.add(meta_row, None, Bytes::new())?;
-        let mut limiter = RateLimiter::new(false);
-        for (row, count) in rows.zip(1_u64..) {
-            let read = row.and_then(|(row, body)| {
-                let job = if body.is_some() {
-                    Some(codec::decode_job(&row)?)
-                } else {
-                    None
-                };
-                Ok((row, job, body.unwrap_or_default()))
-            });
-            let (row, job, body) = match read {
-                Ok(read) => read,
-                Err(error) => {
-                    backup.abort(format!("its state cannot be read: {error}"));
-                    return Err(read_failed(&error));
-                }
-            };
-            // A restore would reject a backup that lacks a body.
-            if let Some(job) = &job
-                && job.body_bytes > 0
-                && body.is_empty()
-            {
-                let error = crate::error::discarded_body(job.id);
+        let mut pace = Pace {
+            limiter: RateLimiter::new(false),
+            rows: 0,
+            may_continue,
+        };
+        let result = write_rows(rows, &mut backup, &mut pace).and_then(|()| {
+            read_history(&generation, &view, metadata.only_tubes.as_deref(), |part| {
+                pace.after_row(backup.add_history(part).map_err(Interruption::Write)?)
+            })
+        });
+        match result {
+            Ok(()) => backup.finish(),
+            Err(Interruption::Read(error)) => {
+                backup.abort(format!("its state cannot be read: {error}"));
+                Err(read_failed(&error))
+            }
+            Err(Interruption::Refusal(error)) => {
                 backup.abort(error.to_string());
-                return Err(error);
+                Err(error)
             }
-            limiter.throttle(row.len() + body.len());
-            backup.add(row, job.as_ref(), body)?;
-            if count % ROWS_PER_CHECK == 0
-                && let Err(reason) = may_continue()
-            {
-                backup.abort(reason.clone());
-                return Err(io::Error::other(reason));
-            }
+            Err(Interruption::Write(error)) => Err(error),
         }
-        backup.finish()
     }
+}
+
+fn write_rows(
+    rows: impl Iterator<Item = io::Result<StoredRow>>,
+    backup: &mut BackupWriter<'_>,
+    pace: &mut Pace<'_>,
+) -> Result<(), Interruption> {
+    for row in rows {
+        let (row, body) = row?;
+        let job = body.as_ref().map(|_| codec::decode_job(&row)).transpose()?;
+        let body = body.unwrap_or_default();
+        // A restore would reject a backup that lacks a body.
+        if let Some(job) = &job
+            && job.body_bytes > 0
+            && body.is_empty()
+        {
+            return Err(Interruption::Refusal(crate::error::discarded_body(job.id)));
+        }
+        let bytes = row.len() + body.len();
+        backup
+            .add(row, job.as_ref(), body)
+            .map_err(Interruption::Write)?;
+        pace.after_row(bytes)?;
+    }
+    Ok(())
 }
 
 fn select_rows<'v>(

@@ -141,7 +141,7 @@ impl Generation {
         rocks::write_without_wal(&self.db, batch)
     }
 
-    fn scan_history(
+    pub(super) fn scan_history(
         &self,
         snapshot: &Snapshot<'_>,
         keys: Range<Vec<u8>>,

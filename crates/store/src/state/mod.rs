@@ -55,6 +55,7 @@ mod pin_counts;
 mod pins;
 mod read_view;
 mod salvage;
+mod saved_history;
 mod schema;
 mod store;
 mod tube_rows;

@@ -4,7 +4,7 @@ use std::io;
 use std::iter::Peekable;
 
 use bytes::Bytes;
-use rocksdb::{DB, DBIterator, IteratorMode, ReadOptions, Snapshot};
+use rocksdb::{DB, DBIterator, Direction, IteratorMode, ReadOptions, Snapshot};
 use trellis_consensus::Position;
 use trellis_queue::Key;
 use trellis_types::JobId;
@@ -71,6 +71,24 @@ impl<'a> ReadView<'a> {
     ) -> io::Result<impl Iterator<Item = io::Result<Bytes>> + use<'_, 'a>> {
         let items = self.iterate(family)?;
         Ok(items.map(|item| Ok(item.map_err(rocks::io_error)?.1.into())))
+    }
+
+    /// Returns the encoded rows of all history segments, oldest first.
+    pub(super) fn segment_rows(&self) -> io::Result<Vec<Bytes>> {
+        let (family, first) = locate_row(Key::HistorySegment(0));
+        let (_, end) = locate_row(Key::HistorySegment(u64::MAX));
+        let mut options = uncached_reads();
+        options.set_iterate_upper_bound(end.as_ref());
+        let family = &rocks::family(self.db, family)?;
+        let mode = IteratorMode::From(first.as_ref(), Direction::Forward);
+        let items = self.db_snapshot.iterator_cf_opt(family, options, mode);
+        items
+            .map(|item| Ok(item.map_err(rocks::io_error)?.1.into()))
+            .collect()
+    }
+
+    pub(super) fn snapshot(&self) -> &Snapshot<'a> {
+        &self.db_snapshot
     }
 
     /// Returns the applied position of the state in this view.

@@ -61,6 +61,14 @@ impl WriteWindow {
         }
     }
 
+    /// Adds a history record whose body is in memory.
+    pub(crate) fn add_record(&mut self, stored: SegmentRecord, body: Bytes) {
+        self.records.push(PendingRecord {
+            segment_record: Box::new(stored),
+            body: Some(body),
+        });
+    }
+
     /// Returns the body of `job`, if the job was created in this window.
     pub(crate) fn body(&self, job: JobId) -> Option<&Bytes> {
         let position = self.bodies.binary_search_by_key(&job, |(job, _)| *job);

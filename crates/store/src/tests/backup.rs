@@ -71,13 +71,14 @@ fn write_backup_of(node: &Replica, only_tubes: Option<&str>) -> Vec<u8> {
 }
 
 fn read_backup(backup: &[u8]) -> Result<trellis_queue::Machine, BackupError> {
-    load_backup(&mut BackupReader::open(backup)?, |_, _| Ok(()), |_| ())
+    load_backup(&mut BackupReader::open(backup)?, |_| ())
 }
 
-fn new_node() -> NewNode {
+fn new_node(downtime: Duration) -> NewNode {
     NewNode {
         name: "trellis-9".to_owned(),
         address: "there:1".to_owned(),
+        downtime,
     }
 }
 
@@ -85,9 +86,23 @@ pub(super) fn restore_backup(
     dir: &TestDir,
     backup: &[u8],
 ) -> Result<crate::RestoreSummary, RestoreError> {
+    restore_after(dir, backup, Duration::ZERO)
+}
+
+pub(super) fn restore_after(
+    dir: &TestDir,
+    backup: &[u8],
+    downtime: Duration,
+) -> Result<crate::RestoreSummary, RestoreError> {
     let mut reader = BackupReader::open(backup)?;
     let options = dir.options.clone();
-    restore(&dir.path(), &mut reader, &new_node(), options, |_| ())
+    restore(
+        &dir.path(),
+        &mut reader,
+        &new_node(downtime),
+        options,
+        |_| (),
+    )
 }
 
 #[test]

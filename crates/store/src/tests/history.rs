@@ -293,28 +293,58 @@ fn kept_bodies(history: &dyn HistorySource) -> Vec<Bytes> {
     bodies
 }
 
+/// Reserves job 1 and reports an error, so that its deletion makes it a failed job.
+fn report_first_job(node: &mut Replica) {
+    let report = Settlement {
+        job: JobId(1),
+        attempt: 0,
+        disposition: Disposition::Report(FailureReport {
+            error: "why".to_owned(),
+            ..FailureReport::default()
+        }),
+        response: None,
+    };
+    let settle = SettleCommand {
+        tube: tube("mail"),
+        items: vec![report],
+        receipt_handles: false,
+    };
+    node.apply_commands(vec![reserve()]);
+    node.apply_commands(vec![Command::Settle(Box::new(settle))]);
+}
+
+#[test]
+fn a_restore_keeps_a_failed_job_whatever_the_age_of_the_backup() {
+    let (source, target) = (uncached_dir(), uncached_dir());
+    let mut node = replica_with_stored_jobs(&source, trellis_queue::FEATURE_LEVEL);
+    report_first_job(&mut node);
+    // The copier is paused, so the records lack their bodies.
+    node.apply_commands(vec![delete(JobId(1)), delete(JobId(2))]);
+    let age = Duration::from_secs(20 * 86_400);
+    let summary = backup::restore_after(&target, &backup::write_backup(&node), age).unwrap();
+    assert_eq!((summary.failed_jobs, summary.missing_failed_jobs), (1, 0));
+
+    let mut restored = Replica::load(target.open());
+    // No leader has checked whether job 2 was a later run of job 1.
+    assert_eq!(
+        kept_bodies(&*restored.store.state.bodies().history(&restored.machine)),
+        ["one", "two"]
+    );
+    restored.machine.apply(&trellis_queue::Entry {
+        timestamp: node.machine.now().after_ms(age.as_millis() as u64),
+        content: EntryContent::Leader(Vec::new()),
+    });
+    assert_eq!(restored.machine.check(), Ok(()));
+    assert_eq!(restored.machine.failed_jobs(&tube("mail"), Timestamp(0)), 1);
+}
+
 #[test]
 fn a_failed_job_outlasts_its_segment_and_an_earlier_reader_sees_no_move() {
     // Without a reader, the segment begins and ends within one window.
     for has_reader in [false, true] {
         let dir = uncached_dir();
         let mut node = replica_with_stored_jobs(&dir, trellis_queue::FEATURE_LEVEL);
-        let report = Settlement {
-            job: JobId(1),
-            attempt: 0,
-            disposition: Disposition::Report(FailureReport {
-                error: "why".to_owned(),
-                ..FailureReport::default()
-            }),
-            response: None,
-        };
-        let settle = SettleCommand {
-            tube: tube("mail"),
-            items: vec![report],
-            receipt_handles: false,
-        };
-        node.apply_commands(vec![reserve()]);
-        node.apply_commands(vec![Command::Settle(Box::new(settle))]);
+        report_first_job(&mut node);
         node.apply_commands(vec![delete(JobId(1)), delete(JobId(2))]);
         let reader = has_reader.then(|| node.store.state.bodies().history(&node.machine));
         let budget = Setting::HistoryBytesMax(node.machine.history_bytes().0 - 1);
@@ -336,9 +366,11 @@ fn a_failed_job_outlasts_its_segment_and_an_earlier_reader_sees_no_move() {
 
         let target = uncached_dir();
         backup::restore_backup(&target, &backup::write_backup(&node)).unwrap();
+        let restored = Replica::load(target.open());
+        assert_eq!(restored.machine.expired_failed_jobs(), 0);
         assert_eq!(
-            Replica::load(target.open()).machine.expired_failed_jobs(),
-            1
+            kept_bodies(&*restored.store.state.bodies().history(&restored.machine)),
+            ["one"]
         );
     }
 }

@@ -69,8 +69,8 @@ pub(crate) fn verify_file(file: &Path, is_quiet: bool) -> Result<BackupSummary, 
     let (name, mut reader) = open(file)?;
     let mut progress = Progress::new(is_quiet);
     let on_progress = |reader: &BackupReader<_>| progress.update_backup("reading", reader);
-    let machine = load_backup(&mut reader, |_, _| Ok(()), on_progress)
-        .map_err(|error| backup_failure(&name, &error))?;
+    let machine =
+        load_backup(&mut reader, on_progress).map_err(|error| backup_failure(&name, &error))?;
     let mut summary = BackupSummary::from_reader(&name, &reader);
     summary.other_groups = Some(other_groups(machine.group(), machine.routing()));
     Ok(summary)

@@ -4,7 +4,10 @@ use std::io::Read;
 
 use bytesize::ByteSize;
 use serde::Serialize;
-use trellis_cli::{output::job_count, utc};
+use trellis_cli::{
+    output::{failed_job_count, job_count},
+    utc,
+};
 use trellis_rpc::{ClusterId, pb};
 use trellis_store::{BackupLineage, BackupReader};
 use trellis_types::{GroupId, NodeId};
@@ -61,6 +64,9 @@ struct Counts {
     delayed: u64,
     buried: u64,
     job_bytes: u64,
+    /// `None` if the backup's writer did not save failed jobs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failed_jobs: Option<u64>,
 }
 
 impl BackupSummary {
@@ -110,6 +116,7 @@ impl BackupSummary {
                 delayed: trailer.delayed,
                 buried: trailer.buried,
                 job_bytes: trailer.body_bytes,
+                failed_jobs: trailer.failed_jobs,
             }),
         }
     }
@@ -125,6 +132,11 @@ impl BackupSummary {
 
     pub(super) fn jobs(&self) -> Option<u64> {
         self.counts.as_ref().map(|counts| counts.jobs)
+    }
+
+    fn failed_jobs(&self) -> u64 {
+        let counts = self.counts.as_ref();
+        counts.and_then(|counts| counts.failed_jobs).unwrap_or(0)
     }
 
     /// Formats the text of `backup info` and `backup verify`.
@@ -152,6 +164,10 @@ impl BackupSummary {
             ),
             None => "the number of jobs is unknown".to_owned(),
         };
+        let failed = match self.failed_jobs() {
+            0 => String::new(),
+            count => format!("; also {}", failed_job_count(count)),
+        };
         let age = utc::format_age(self.written_ms);
         let group = self
             .group()
@@ -162,7 +178,7 @@ impl BackupSummary {
             pattern => format!("the copy of a move, with only the tubes {pattern:?}\n"),
         };
         format!(
-            "{scope}{jobs}\n\
+            "{scope}{jobs}{failed}\n\
              written {written} ({age} ago) by {name}, Trellis {version}, feature level {feature_level}\n\
              shard {group}, cluster {cluster}, entry {term}/{index}, digest {digest}\n\
              {bytes} bytes\n"
@@ -185,7 +201,10 @@ impl SavedBackup {
     pub(super) fn to_text(&self) -> String {
         let mut text = format!(
             "{} saved to {} in {:.1} s ({})\n",
-            job_count(self.summary.jobs().unwrap_or_default()),
+            job_counts(
+                self.summary.jobs().unwrap_or_default(),
+                self.summary.failed_jobs()
+            ),
             self.summary.file,
             self.seconds,
             ByteSize(self.summary.bytes),
@@ -194,6 +213,14 @@ impl SavedBackup {
             text.push_str(&format!("deleted {name}\n"));
         }
         text
+    }
+}
+
+/// Formats the size of a backup, as in `3 jobs` or `3 jobs and 1 failed job`.
+pub fn job_counts(jobs: u64, failed_jobs: u64) -> String {
+    match failed_jobs {
+        0 => job_count(jobs),
+        _ => format!("{} and {}", job_count(jobs), failed_job_count(failed_jobs)),
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 
 use trellis_cli::{exit::Failure, output::notice};
 use trellis_queue::{JobState, RoutingTable, Row};
-use trellis_rpc::codec::decode_row;
+use trellis_rpc::codec::{decode_row, history::SavedHistory};
 use trellis_store::{BackupError, BackupReader};
 use trellis_types::{GroupId, Timestamp, TubeName};
 use trellis_wire::binlog::{LoggedJob, State};
@@ -82,11 +82,11 @@ fn read_selected(
         let offset = reader.bytes_read();
         let result = match reader.next_block() {
             Ok(false) => break,
-            Ok(true) => reader.records(),
+            Ok(true) => reader.content(),
             Err(error) => Err(error),
         };
-        let records = match result {
-            Ok(records) => records,
+        let (records, history) = match result {
+            Ok(content) => content,
             Err(
                 error @ (BackupError::Damaged { .. }
                 | BackupError::Truncated { .. }
@@ -164,6 +164,14 @@ fn read_selected(
                     },
                     order,
                 });
+            }
+        }
+        for part in history {
+            if let SavedHistory::FailedJob(job) = part
+                && let Some(tube) = managed.tube_name(job.tube).cloned()
+                && is_selected(&tube)
+            {
+                managed.count_failed_job(tube);
             }
         }
     }

@@ -8,7 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use trellis_api::import::{DeadLetterOrigin, ImportedMessage};
-use trellis_cli::{output::message_count, utc};
+use trellis_cli::{
+    output::{failed_job_count, message_count},
+    utc,
+};
 use trellis_queue::{
     ImportSize, JobRow, JobState, Row, TubeId, TubeRow,
     managed::{
@@ -36,6 +39,8 @@ pub(crate) struct ManagedMetadata {
     without_ttr: BTreeSet<JobId>,
     /// The size of the metadata stored after the body, for each message that has such metadata.
     trailer_bytes: BTreeMap<JobId, u32>,
+    /// The number of unresolved failed jobs of each selected queue. Only a restore keeps them.
+    failed_jobs: BTreeMap<TubeName, u64>,
     /// The number of selected jobs that were reserved. An import makes them ready.
     in_flight: u64,
     /// The ID that the cluster would have given to its next job.
@@ -138,6 +143,10 @@ impl ManagedMetadata {
         if matches!(job.state, JobState::Reserved { .. }) {
             self.in_flight += 1;
         }
+    }
+
+    pub(crate) fn count_failed_job(&mut self, queue: TubeName) {
+        *self.failed_jobs.entry(queue).or_default() += 1;
     }
 
     pub(crate) fn in_flight(&self) -> u64 {
@@ -331,7 +340,7 @@ impl ManagedMetadata {
     /// Describes, per tube, what the import loses. `queues` are those that become plain tubes, and
     /// `uses_api` selects the jobs that go through the import route.
     pub(crate) fn losses<'a>(
-        &self,
+        &'a self,
         queues: impl Iterator<Item = &'a TubeName>,
         jobs: &'a [LoggedJob<BodyPosition>],
         uses_api: impl Fn(&LoggedJob<BodyPosition>) -> bool,
@@ -385,6 +394,11 @@ impl ManagedMetadata {
                 .entry(tube)
                 .or_default()
                 .push(format!("{feature} of {}", message_count(count)));
+        }
+        for (queue, count) in &self.failed_jobs {
+            let jobs = failed_job_count(*count);
+            let loss = format!("{jobs} (only `trellis restore` keeps failed jobs)");
+            losses.entry(queue).or_default().push(loss);
         }
         losses
             .iter()

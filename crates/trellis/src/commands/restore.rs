@@ -9,7 +9,7 @@ use std::{
 use serde::Serialize;
 use serde_json::json;
 use trellis_cli::{
-    output::{job_count, print, print_stderr, sorted_json},
+    output::{failed_job_count, notice, print, print_stderr, sorted_json},
     utc,
 };
 use trellis_store::{
@@ -17,7 +17,7 @@ use trellis_store::{
 };
 use trellis_transfer::{
     Progress,
-    backup::{self, BackupSummary, backup_failure, open},
+    backup::{self, BackupSummary, backup_failure, job_counts, open},
 };
 
 use crate::{
@@ -101,6 +101,8 @@ fn restore_file(
     let node = NewNode {
         name: settings.name.clone(),
         address: settings.peer_address.clone(),
+        downtime: Duration::from_millis(utc::now_ms().saturating_sub(header.written_at_ms))
+            .min(settings.downtime_max),
     };
     let options = settings.sizes().store;
     let restored = restore(dir, &mut reader, &node, options, on_progress);
@@ -109,6 +111,12 @@ fn restore_file(
         RestoreError::DataDir(error) => storage::open_failure(error),
         RestoreError::Backup(error) => backup_failure(&name, &error),
     })?;
+    if restored.missing_failed_jobs > 0 {
+        notice(&format!(
+            "warning: {name} lacks {} that its cluster had, now counted as expired; versions before 0.9.0 do not save failed jobs",
+            failed_job_count(restored.missing_failed_jobs)
+        ));
+    }
     if as_json {
         print(&sorted_json(&RestoreReport {
             backup: BackupSummary::from_reader(&name, &reader),
@@ -120,7 +128,7 @@ fn restore_file(
     }
     print(&format!(
         "restored {} to {} as cluster {}\n{}{}",
-        job_count(restored.jobs),
+        job_counts(restored.jobs, restored.failed_jobs),
         dir.display(),
         restored.cluster,
         advice::new_level(header.feature_level),

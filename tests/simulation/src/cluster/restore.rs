@@ -3,11 +3,15 @@
 
 use std::{io, sync::Arc};
 
+use bytes::Bytes;
 use trellis_cluster::{Disk as _, Identity, IdentityChange, testing::MemoryIdentity};
 use trellis_consensus::{Member, Membership, Position, StateStore, testing::MemoryState};
 use trellis_node::Node;
-use trellis_queue::{Change, FEATURE_LEVEL, Machine, MetaRow, ReplacedCluster, Row};
-use trellis_rpc::{ClusterId, pb::ClockCheckpoint};
+use trellis_queue::{
+    Change, FEATURE_LEVEL, Key, Machine, MetaRow, ReplacedCluster, RestoredHistory, Row,
+    managed::SegmentRecord,
+};
+use trellis_rpc::{ClusterId, codec::history::save_history, pb::ClockCheckpoint};
 use trellis_types::{NodeId, Timestamp};
 
 use super::{
@@ -80,23 +84,28 @@ impl World {
         state.hold_windows(false);
         let loaded = state.load()?;
         // Make the same changes as `trellis restore`, but with a fixed gap in the job IDs, an
-        // arbitrary ID for the replaced cluster, and retention paused from the time of the last
-        // entry.
+        // arbitrary ID for the replaced cluster, retention paused from the time of the last
+        // entry, and a backup of the age 0.
         let mut machine = with_meta(&loaded.machine, |meta| {
             meta.raise_level(FEATURE_LEVEL);
             meta.skip_ids(1_000_000_000);
             meta.pause_retention(meta.now);
+            meta.history_cluster_id = 0;
             meta.record_replaced(ReplacedCluster {
                 group: loaded.machine.group(),
                 cluster_id: [meta.now.0, applied],
             });
         })?;
-        machine.discard_history();
+        let (restored, records) = saved_history(&loaded.machine, &state)?;
+        machine.restore_history(&restored, machine.now(), 0);
+        if machine.expired_failed_jobs() != loaded.machine.expired_failed_jobs() {
+            return Err(io::Error::other("the restore has lost failed jobs"));
+        }
         let dir = &mut self.hosts[0].dir;
         dir.identity = Arc::new(MemoryIdentity::restored(dir.identity.get().node));
         dir.disk.write_clock_checkpoint(checkpoint)?;
         let index = loaded.applied.map_or(0, |applied| applied.index) + 1;
-        self.install_state(1, index, &machine, &state)
+        self.install_state(1, index, &machine, &state, &records)
     }
 
     /// Writes the state of an empty cluster at feature level `level` to the disks of all initial
@@ -106,17 +115,25 @@ impl World {
             meta.raise_level(level);
             meta.now = Timestamp(WALL_START_MS.unsigned_abs());
         })?;
-        self.install_state(self.clients.nodes.len(), 1, &machine, &MemoryState::new())
+        self.install_state(
+            self.clients.nodes.len(),
+            1,
+            &machine,
+            &MemoryState::new(),
+            &[],
+        )
     }
 
     /// Makes the first `node_count` disks, which must be empty, the voters of a new cluster whose
-    /// state at `index` is `machine`. Job bodies are read from `bodies`.
+    /// state at `index` is `machine`. Job bodies are read from `bodies`, and `history` has the
+    /// history records with their bodies.
     fn install_state(
         &self,
         node_count: usize,
         index: u64,
         machine: &Machine,
         bodies: &MemoryState,
+        history: &[(SegmentRecord, Bytes)],
     ) -> io::Result<()> {
         let hosts = &self.hosts[..node_count];
         // An empty log has no vote, so the state must precede every term.
@@ -144,6 +161,19 @@ impl World {
                 }
                 changes.push(Change::Row(row.key()));
             }
+            for (stored, body) in history {
+                // The store copies the body of a job into its record, and then deletes the job.
+                let job = stored.record.job;
+                let is_deleted = machine.row(Key::Job(job)).is_none();
+                if is_deleted && !body.is_empty() {
+                    changes.push(Change::Body {
+                        job,
+                        body: body.clone(),
+                    });
+                    changes.push(Change::Row(Key::Job(job)));
+                }
+                changes.push(Change::HistoryRecord(Box::new(stored.clone())));
+            }
             let dir = &host.dir;
             dir.identity
                 .update(IdentityChange::Bind(ClusterId(index.into())))?;
@@ -153,6 +183,30 @@ impl World {
         }
         Ok(())
     }
+}
+
+/// Returns the history that a backup of `machine` has: its totals, and its records with their bodies.
+fn saved_history(
+    machine: &Machine,
+    state: &MemoryState,
+) -> io::Result<(RestoredHistory, Vec<(SegmentRecord, Bytes)>)> {
+    let source = state.bodies().history(machine);
+    let mut restored = RestoredHistory::default();
+    let mut records = Vec::new();
+    for row in machine.rows() {
+        let Row::Tube(tube) = row else { continue };
+        save_history(
+            tube.id,
+            &machine.history_segments(&tube.name),
+            machine.failed_job_counters(&tube.name).reviewed_until,
+            |keys, visit| source.scan(keys, visit),
+            |part| {
+                records.extend(part.restore(&mut restored));
+                io::Result::Ok(())
+            },
+        )?;
+    }
+    Ok((restored, records))
 }
 
 /// Returns the two times in the header of a backup, from which a restored node measures its age.

@@ -32,6 +32,8 @@ use trellis_types::limits;
 use super::Machine;
 use crate::{Entry, EntryContent, Key, Outcome};
 
+pub use managed::history_restore::RestoredHistory;
+
 impl Machine {
     /// Applies one committed entry. The outcome depends only on the state and the entry (design 3
     /// and 4).

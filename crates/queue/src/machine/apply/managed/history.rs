@@ -224,7 +224,7 @@ impl Machine {
         }
     }
 
-    fn queues_with_history(&self) -> Vec<TubeId> {
+    pub(super) fn queues_with_history(&self) -> Vec<TubeId> {
         let tubes = self.queue_ids.iter().copied();
         tubes.filter(|tube| self.keeps_history(*tube)).collect()
     }
@@ -247,18 +247,6 @@ impl Machine {
             }
         }
     }
-
-    /// Deletes all segments and records a gap up to now. A restore calls this, because a backup
-    /// contains no history records. Returns the keys of the changed rows.
-    pub fn discard_history(&mut self) -> Vec<Key> {
-        for tube in self.queues_with_history() {
-            self.clear_history(tube);
-            self.record_history_gap(tube, self.meta.now);
-        }
-        let changed = self.dirty.iter().copied().collect();
-        self.emit_changes(&mut Outcome::default());
-        changed
-    }
 }
 
 /// Returns the longest period that a segment covers if its records are kept for `age_ms`.
@@ -280,7 +268,7 @@ fn summarize(summary: &mut FailureSummary, record: &HistoryRecord) {
 
 /// Estimates the bytes that the store writes for a record. All replicas must compute the same
 /// value, so the formula is part of feature level 3.
-fn record_bytes(record: &HistoryRecord) -> u64 {
+pub(super) fn record_bytes(record: &HistoryRecord) -> u64 {
     let HistoryRecord {
         attempt,
         exit,

@@ -263,7 +263,7 @@ impl Machine {
     }
 
     /// Accounts for the failed jobs of a segment that has been removed for good.
-    fn expire_failed_jobs(&mut self, tube: TubeId, segment: &HistorySegment) {
+    pub(super) fn expire_failed_jobs(&mut self, tube: TubeId, segment: &HistorySegment) {
         self.count_expired_failed_jobs(tube, segment.unresolved());
         // The leader updates `failing_name` only for queues that have history records, so the name
         // must be cleared here when the last segment is removed.
@@ -275,7 +275,7 @@ impl Machine {
         }
     }
 
-    fn remove_segment(&mut self, tube: TubeId, number: u64) -> HistorySegment {
+    pub(super) fn remove_segment(&mut self, tube: TubeId, number: u64) -> HistorySegment {
         self.mark_dirty(Key::HistorySegment(number));
         self.history_segments.remove(&number);
         self.retained_segments.remove(&number);

@@ -32,6 +32,7 @@ mod failure_reports;
 pub(super) mod faults;
 mod history;
 mod history_eviction;
+pub(super) mod history_restore;
 mod insert;
 mod key_rate;
 mod last_failure;
