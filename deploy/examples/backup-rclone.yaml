@@ -19,7 +19,7 @@ backup:
     env: *noConfigFile
     command: [sh, -euc]
     args:
-      # For "latest" it fetches two backups, so that the restore can skip a damaged one.
+      # For "latest" it fetches two backups, so that the error for a damaged one can name the one before it.
       - |
         remote="store:$BUCKET/$BACKUP_PREFIX"
         names=$BACKUP_RESTORE

@@ -168,7 +168,7 @@ pub(crate) enum Command {
     /// settings of `serve`. Run it on one machine only. Afterwards, start that node with the same
     /// settings, and the other nodes with empty directories.
     Restore {
-        /// The backup: a file, a directory for its latest valid backup, or - for standard input.
+        /// The backup: a file, a directory for its latest backup, or - for standard input.
         file: PathBuf,
         /// Restore only a backup of this shard. Required if the directory has backups of several.
         #[arg(long, value_name = "N")]

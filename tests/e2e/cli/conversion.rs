@@ -47,7 +47,7 @@ fn a_moved_tenant_keeps_its_settings_although_workers_convert_its_tubes() {
     shell.ok("queues set a.mail --closed");
     shell.ok("queues pause a.mail");
     assert!(!convert(&shell, "a.mail"));
-    shell.ok("backup save move.trellis");
+    shell.ok("backup save move.trellis --own-group");
 
     let placing = shell.start("tubes place a.* --group 1 --wait 20s", "");
     wait_until("the placement to start", || {

@@ -16,6 +16,17 @@ fn with_failed_jobs(shell: Shell, count: u32) -> Shell {
 }
 
 #[test]
+fn an_import_or_export_of_a_backup_lists_its_failed_jobs_as_a_loss() {
+    let shell = with_failed_jobs(Shell::new(), 2);
+    shell.ok("queues create other");
+    shell.prints("backup save backup", "0 jobs and 2 failed jobs saved");
+    shell.prints("export backup --binlog log", "2 failed jobs");
+    let import = format!("import --backup backup --to {}", shell.cluster.address(0));
+    shell.run(&import, "").expect_exit(1, "2 failed jobs");
+    shell.ok(&format!("{import} --tube other"));
+}
+
+#[test]
 fn every_view_shows_failed_jobs_or_points_to_them() {
     let shell = with_failed_jobs(Shell::new(), 2);
     for queue in ["mail", "ma*"] {

@@ -1,4 +1,4 @@
-//! A command that covers only some of the shards says so.
+//! A command that would cover only some of the shards fails or says so.
 
 use std::fs;
 
@@ -29,15 +29,32 @@ fn assert_warns(outcome: &Outcome, text: &str) {
 }
 
 #[test]
+fn a_backup_has_every_shard_or_fails() {
+    let shell = two_shards();
+    fs::create_dir(shell.path("backups")).expect("a directory");
+    shell.ok("backup save backups --keep 7");
+    for group in 0..2 {
+        shell.prints(&format!("backup verify backups --group {group}"), "1 job");
+    }
+    for destination in ["file", "-", "backups/group-0 --force"] {
+        let refused = shell.run(&format!("backup save {destination}"), "");
+        assert_eq!(refused.expect_exit(1, "--own-group").out, "");
+    }
+    assert!(!shell.path("file").exists() && !shell.path("file.part").exists());
+    let other = shell.cluster.admin_address(1);
+    let saved = shell.ok(&format!(
+        "backup save file --own-group --json --addr {other}"
+    ));
+    assert_eq!(saved.json()["group"], 1);
+}
+
+#[test]
 fn a_backup_of_one_shard_says_so_wherever_it_is_used() {
     let shell = two_shards();
     fs::create_dir(shell.path("backups")).expect("a directory");
-    let saved = shell.ok("backup save backups --json");
-    assert_warns(&saved, "only shard 0, not shard 1");
+    let saved = shell.ok("backup save backups --own-group --json");
+    assert_eq!(saved.err, "");
     assert_eq!(saved.json()["other_groups"], json!([1]));
-    let other = shell.cluster.admin_address(1);
-    let piped = shell.ok(&format!("backup save - --addr {other}"));
-    assert_warns(&piped, "only shard 1, not shard 0");
 
     let file = saved.json()["file"].as_str().expect("a path").to_owned();
     let import = format!("import --backup {file} --to {}", shell.cluster.address(0));
@@ -67,7 +84,7 @@ fn a_backup_of_one_shard_says_so_wherever_it_is_used() {
 }
 
 #[test]
-fn a_backup_of_an_unsharded_cluster_warns_only_if_it_cannot_tell() {
+fn a_backup_of_an_unsharded_cluster_fails_only_if_it_cannot_tell() {
     let shell = Shell::new();
     shell.ok("tubes put mail a");
     for line in ["backup save file --json", "backup verify file --json"] {
@@ -79,9 +96,9 @@ fn a_backup_of_an_unsharded_cluster_warns_only_if_it_cannot_tell() {
     assert!(!shell.ok("tubes stats mail").out.contains("shard"));
 
     let admin = drop_requests(shell.cluster.admin_address(0), "GET /v1/groups");
-    let saved = shell.ok(&format!("backup save unsure --json --addr {admin}"));
-    assert_warns(&saved, "cannot check whether the cluster has other shards");
-    assert_eq!(saved.json().get("other_groups"), None);
+    let refused = shell.run(&format!("backup save unsure --addr {admin}"), "");
+    assert_ne!(refused.code, Some(0), "{refused:?}");
+    assert!(!shell.path("unsure").exists());
 }
 
 #[test]

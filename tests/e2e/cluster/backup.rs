@@ -507,7 +507,12 @@ fn restored_shards_are_reunited_in_any_order_and_no_other_copy_joins() {
     // original's.
     expect(
         &first,
-        &["backup", "save", &format!("{directory}/group-0")],
+        &[
+            "backup",
+            "save",
+            &format!("{directory}/group-0"),
+            "--own-group",
+        ],
         0,
         "saved",
     );

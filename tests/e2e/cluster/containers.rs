@@ -46,14 +46,16 @@ fn put(nodes: &Nodes) {
 }
 
 #[test]
-fn a_directory_argument_selects_its_latest_valid_backup() {
+fn a_directory_argument_selects_its_latest_backup_and_fails_if_that_is_damaged() {
     let nodes = Nodes::start(1);
     let directory = temporary_dir().expect("a directory");
     let work_dir = directory.path();
     let backups = work_dir.join("backups");
     fs::create_dir(&backups).expect("a directory");
     expect_output(work_dir, "backup list backups", 0, "no backups");
-    expect_output(work_dir, "restore backups -b data", 65, "no valid backup");
+    for line in ["restore backups -b data", "backup list backups --verify"] {
+        expect_output(work_dir, line, 65, "no valid backup");
+    }
 
     // The names sort in the opposite order to the backups' times.
     for name in ["d.trellis", "c", "b.trellis", "a.trellis"] {
@@ -77,7 +79,8 @@ fn a_directory_argument_selects_its_latest_valid_backup() {
     write("b.trellis", &damaged);
     write("notes", b"not a backup");
 
-    let listed = expect_output(work_dir, "backup list backups --verify --json", 0, "");
+    let advice = "the newest valid backup is backups/c";
+    let listed = expect_output(work_dir, "backup list backups --verify --json", 65, advice);
     let listed: Value = serde_json::from_slice(&listed).expect("JSON");
     let listed = listed["backups"].as_array().expect("a list").iter();
     let listed: Vec<_> = listed
@@ -98,10 +101,25 @@ fn a_directory_argument_selects_its_latest_valid_backup() {
         ]
     );
     expect_output(work_dir, "backup list backups", 0, "truncated");
+    for name in ["a.trellis", "b.trellis"] {
+        for line in [
+            "backup verify backups",
+            "backup info backups",
+            "backup copy backups -",
+            "restore backups --if-empty -b data",
+        ] {
+            assert!(
+                expect_output(work_dir, line, 65, advice).is_empty(),
+                "{line}"
+            );
+        }
+        fs::rename(backups.join(name), work_dir.join(name)).expect("a backup");
+    }
+    expect_output(work_dir, "backup list backups --verify", 0, "verified");
     expect_output(work_dir, "backup verify backups", 0, "backups/c is valid");
     expect_output(work_dir, "backup info backups", 0, "2 jobs");
     assert_eq!(
-        expect_output(work_dir, "backup copy backups -", 0, "skipping"),
+        expect_output(work_dir, "backup copy backups -", 0, "copied"),
         read("c")
     );
 
@@ -125,7 +143,7 @@ fn a_directory_argument_selects_its_latest_valid_backup() {
     );
 
     fs::create_dir(work_dir.join("copies")).expect("a directory");
-    for (name, code, files) in [("b.trellis", 65, 0), ("c", 0, 1), ("c", 1, 1)] {
+    for (name, code, files) in [("../b.trellis", 65, 0), ("c", 0, 1), ("c", 1, 1)] {
         let input = File::open(backups.join(name)).expect("a backup");
         let output = command(work_dir, "backup copy - copies")
             .stdin(input)

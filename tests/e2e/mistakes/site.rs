@@ -148,7 +148,7 @@ impl Site {
         self.cluster = text(&self.nodes.status(0)["cluster"]);
         shell(self.dir.path(), "rm -rf jobs.trellis node-?/evidence");
         wait_until("a backup", || {
-            self.run_as(None, 0, "backup save BACKUP --addr ADMIN")
+            self.run_as(None, 0, "backup save BACKUP --own-group --addr ADMIN")
         });
         shell(self.dir.path(), "chmod 644 jobs.trellis");
         for node in 0..3 {

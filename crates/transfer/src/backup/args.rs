@@ -10,14 +10,16 @@ use trellis_cli::args::AdminArgs;
 pub enum BackupCommand {
     /// Save a backup of a running cluster.
     ///
-    /// Without --all-groups, it covers only the node's own shard, and warns if there are others.
+    /// If the cluster has several shards, a directory gets all of them, as with --all-groups. A
+    /// file or standard output holds only one, and then requires --own-group.
     Save(SaveArgs),
     /// List the backups in a directory, newest first.
     #[command(aliases = ["ls"])]
     List {
         /// Backup directory.
         directory: PathBuf,
-        /// Also read and verify each backup, and warn if a shard has none.
+        /// Also read and verify each backup. Fail unless all are valid, and warn if a shard has
+        /// none.
         #[arg(long)]
         verify: bool,
         /// Print JSON.
@@ -28,7 +30,7 @@ pub enum BackupCommand {
     ///
     /// Also works into or out of a container that has no shell.
     Copy {
-        /// A file, a directory for its latest valid backup, or - for standard input.
+        /// A file, a directory for its latest backup, or - for standard input.
         source: PathBuf,
         /// A new file, a directory in which the copy is named after the backup's time, or - for
         /// standard output.
@@ -44,7 +46,7 @@ pub enum BackupCommand {
     ///
     /// Uses only its header and trailer; `verify` checks the contents.
     Info {
-        /// The backup: a file, a directory for its latest valid backup, or - for standard input.
+        /// The backup: a file, a directory for its latest backup, or - for standard input.
         file: PathBuf,
         /// Use only a backup of this shard. Required if the directory has backups of several.
         #[arg(long, value_name = "N")]
@@ -57,7 +59,7 @@ pub enum BackupCommand {
     ///
     /// Needs as much memory as a node with the same jobs.
     Verify {
-        /// The backup: a file, a directory for its latest valid backup, or - for standard input.
+        /// The backup: a file, a directory for its latest backup, or - for standard input.
         file: PathBuf,
         /// Use only a backup of this shard. Required if the directory has backups of several.
         #[arg(long, value_name = "N")]
@@ -77,6 +79,9 @@ pub struct SaveArgs {
     /// directory FILE. If a shard fails, the others are still saved.
     #[arg(long)]
     pub all_groups: bool,
+    /// Back up only the shard of this node, even if the cluster has others.
+    #[arg(long, env = "TRELLIS_OWN_GROUP", conflicts_with = "all_groups")]
+    pub own_group: bool,
     /// Replace the file if it exists.
     #[arg(long)]
     pub force: bool,

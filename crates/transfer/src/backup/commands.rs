@@ -2,7 +2,6 @@
 
 use std::{fs, io::ErrorKind, path::Path, time::Instant};
 
-use anyhow::{anyhow, bail};
 use serde_json::{Value, json};
 use trellis_api::admin::GroupsOverview;
 use trellis_cli::{
@@ -15,7 +14,7 @@ use trellis_types::GroupId;
 
 use super::{
     args::{BackupCommand, SaveArgs},
-    coverage::SAVE_ALL,
+    coverage::{SAVE_ALL, shard_list},
     directory::{self, with_latest},
     download::{copy_blocks, receive},
     files::{self, BackupTarget},
@@ -26,7 +25,6 @@ use super::{
 /// Runs the subcommands of `trellis backup`.
 pub fn run(command: BackupCommand) -> Result<(), Failure> {
     match command {
-        BackupCommand::Save(args) if args.all_groups => save_all_groups(&args),
         BackupCommand::Save(args) => save(&args),
         BackupCommand::List {
             directory,
@@ -46,20 +44,27 @@ pub fn run(command: BackupCommand) -> Result<(), Failure> {
 
 /// Runs `trellis backup save`, which downloads a backup from a node's admin port.
 fn save(args: &SaveArgs) -> Result<(), Failure> {
+    let is_directory = directory::is_directory(&args.file);
+    // The directory is not created, because that could hide a volume that is not mounted.
+    if args.all_groups && !is_directory {
+        let name = args.file.display();
+        let reason = format!("--all-groups requires an existing directory, but {name} is not one");
+        return Err(Failure::new(Exit::Usage, reason));
+    }
+    let admin = args.admin.connect()?;
+    // A restore would not look for backups below the subdirectory of a shard.
+    let may_save_all = is_directory && !args.own_group && !directory::is_of_group(&args.file);
+    if args.all_groups || may_save_all {
+        let overview = list_groups(&admin)?;
+        if args.all_groups || !other_groups(&overview).is_empty() {
+            return save_all_groups(args, &admin, &overview);
+        }
+    }
     let target = BackupTarget::create(&args.file, args.force, args.keep)?;
     let is_stdout = matches!(target, BackupTarget::Stdout);
-    let admin = args.admin.connect()?;
+    let others = check_coverage(args, &admin)?;
     let mut report = download(args, &admin, None, target)?;
-    // The backup is already stored, so a failure of this check is only a warning.
-    match other_groups(&admin, report.summary.group()) {
-        Ok(others) => report.summary.other_groups = Some(others),
-        Err(error) => notice(&format!(
-            "warning: cannot check whether the cluster has other shards, which only {SAVE_ALL} would cover: {error:#}"
-        )),
-    }
-    if let Some(warning) = report.summary.partial_warning() {
-        notice(&warning);
-    }
+    report.summary.other_groups = Some(others);
     if is_stdout {
         // Standard output carries the backup, so the report goes to standard error.
         print_stderr(&report.to_text());
@@ -71,33 +76,41 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Asks the node for the shards other than `saved`.
-fn other_groups(admin: &Client, saved: Option<GroupId>) -> anyhow::Result<Vec<GroupId>> {
-    let overview: GroupsOverview = (admin.get("/v1/groups"))
-        .and_then(|response| response.parse())
-        .map_err(|failure| anyhow!(failure.message))?;
-    let groups = overview.groups.iter().map(|listed| listed.group);
-    let (own, others): (Vec<_>, Vec<_>) = groups.partition(|group| Some(*group) == saved);
-    if own.is_empty() {
-        bail!("the node does not list the shard that was saved");
-    }
-    Ok(others)
+fn list_groups(admin: &Client) -> Result<GroupsOverview, Failure> {
+    admin.get("/v1/groups")?.parse()
 }
 
-/// Runs `trellis backup save --all-groups`. A shard that is down must not stop the backups of the
-/// others.
-fn save_all_groups(args: &SaveArgs) -> Result<(), Failure> {
-    // The directory is not created, because that could hide a volume that is not mounted.
-    if !args.file.is_dir() {
-        let name = args.file.display();
-        let reason = format!("--all-groups requires an existing directory, but {name} is not one");
-        return Err(Failure::new(Exit::Usage, reason));
+fn other_groups(overview: &GroupsOverview) -> Vec<GroupId> {
+    let groups = overview.groups.iter().map(|listed| listed.group);
+    groups.filter(|group| *group != overview.group).collect()
+}
+
+/// Returns the shards that a backup of the node's own shard lacks. Fails if there are any, unless
+/// the user has asked for one shard.
+fn check_coverage(args: &SaveArgs, admin: &Client) -> Result<Vec<GroupId>, Failure> {
+    let overview = list_groups(admin)?;
+    let others = other_groups(&overview);
+    if others.is_empty() || args.own_group {
+        return Ok(others);
     }
-    let admin = args.admin.connect()?;
-    let overview: GroupsOverview = admin.get("/v1/groups")?.parse()?;
+    let reason = format!(
+        "this backup would cover only shard {}, not {}. {SAVE_ALL} saves one backup of each shard; to save only this one, pass --own-group",
+        overview.group,
+        shard_list(&others)
+    );
+    Err(Failure::new(Exit::Failed, reason))
+}
+
+/// Saves each shard into its subdirectory. A shard that is down must not stop the backups of the
+/// others.
+fn save_all_groups(
+    args: &SaveArgs,
+    admin: &Client,
+    overview: &GroupsOverview,
+) -> Result<(), Failure> {
     let (mut reports, mut failures) = (Vec::new(), Vec::new());
     for group in overview.groups.iter().map(|listed| listed.group) {
-        match save_group(args, &admin, group) {
+        match save_group(args, admin, group) {
             Ok(report) if args.json => reports.push(report),
             Ok(report) => {
                 print(&format!("shard {group}: {}", report.to_text()));
@@ -162,6 +175,10 @@ fn download(
     );
     let name = target.name();
     let reader = receive(admin, &query, group, &mut target, args.json)?;
+    if group.is_none() && !args.own_group {
+        // A node that was behind has caught up for the backup, and may now know of another shard.
+        check_coverage(args, admin)?;
+    }
     let file = target.finish()?;
     // This only updates a metric. The backup is already stored, so an error is ignored.
     let _ = admin.post(&format!("/v1/backup/kept?{query}"), &json!({}));

@@ -1,4 +1,4 @@
-//! The backups in a directory: listing them, and finding the latest valid one.
+//! The backups in a directory: listing them, and finding the latest one.
 
 use std::{
     cmp::Reverse,
@@ -70,7 +70,7 @@ pub(crate) fn of_group(directory: &Path, group: GroupId) -> PathBuf {
 
 const SUBDIRECTORY_PREFIX: &str = "group-";
 
-fn is_of_group(path: &Path) -> bool {
+pub(super) fn is_of_group(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str());
     let number = name.and_then(|name| name.strip_prefix(SUBDIRECTORY_PREFIX));
     number.is_some_and(|number| number.parse::<u16>().is_ok()) && path.is_dir()
@@ -130,16 +130,16 @@ fn entries(directory: &Path) -> Result<Vec<BackupEntry>, Failure> {
     Ok(entries)
 }
 
-/// Calls `attempt` with `path`. If that is a directory, tries its backups from newest to oldest
-/// until one is not damaged. Any other error ends the search, because falling back to an older
-/// backup would lose jobs needlessly.
+/// Calls `attempt` with `path`. If that is a directory, calls it with the latest backup there. If
+/// that backup is damaged, the error names the newest valid one. Only the operator may choose it,
+/// because it lacks the jobs that were added since.
 ///
 /// It refuses a directory with the backups of several shards or unrelated clusters, unless `group`
 /// leaves only one. With `group`, it also refuses a file of another shard.
 pub fn with_latest<T>(
     path: &Path,
     group: Option<u16>,
-    mut attempt: impl FnMut(&Path) -> Result<T, Failure>,
+    attempt: impl FnOnce(&Path) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let group = group.map(GroupId);
     if !is_directory(path) {
@@ -179,16 +179,29 @@ pub fn with_latest<T>(
             None => !has_other_group(entry),
         });
     }
-    for entry in entries {
-        match attempt(&entry.path) {
-            Err(failure) if failure.exit == Exit::Damaged => {
-                notice(&format!("skipping a backup: {}", failure.message));
-            }
-            result => return result,
+    let Some((latest, older)) = entries.split_first() else {
+        return Err(no_valid_backup(path));
+    };
+    attempt(&latest.path).map_err(|mut failure| {
+        if failure.exit == Exit::Damaged {
+            let mut files = older.iter().map(|entry| &entry.path);
+            let valid = files.find(|file| verify_file(file, true).is_ok());
+            let advice = match valid {
+                Some(file) => format!(
+                    "the newest valid backup is {}: to use it, name that file",
+                    file.display()
+                ),
+                None => no_valid_backup(path).message,
+            };
+            failure.message += &format!("; {advice}");
         }
-    }
-    let message = format!("{} contains no valid backup", path.display());
-    Err(Failure::new(Exit::Damaged, message))
+        failure
+    })
+}
+
+fn no_valid_backup(directory: &Path) -> Failure {
+    let message = format!("{} contains no valid backup", directory.display());
+    Failure::new(Exit::Damaged, message)
 }
 
 fn check_group(file: &Path, group: GroupId) -> Result<(), Failure> {
@@ -206,7 +219,7 @@ fn check_group(file: &Path, group: GroupId) -> Result<(), Failure> {
     }
 }
 
-/// The file that `path` names: itself, or the latest valid backup if it is a directory.
+/// The file that `path` names: itself, or the latest backup, verified, if it is a directory.
 pub(crate) fn resolve(path: &Path, group: Option<u16>) -> Result<PathBuf, Failure> {
     with_latest(path, group, |file| {
         if is_directory(path) {
@@ -216,7 +229,7 @@ pub(crate) fn resolve(path: &Path, group: Option<u16>) -> Result<PathBuf, Failur
     })
 }
 
-fn is_directory(path: &Path) -> bool {
+pub(super) fn is_directory(path: &Path) -> bool {
     path != Path::new("-") && path.is_dir()
 }
 
@@ -246,19 +259,35 @@ pub(crate) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), 
         let rows = backups.iter().map(|backup| row(backup, directory, verify));
         print(&align_columns(&[vec![heading], rows.collect()].concat()));
     }
+    if verify {
+        check_all_valid(&backups, directory)?;
+    }
     Ok(())
+}
+
+/// Fails unless there are backups, and all are valid.
+fn check_all_valid(backups: &[ListedBackup], directory: &Path) -> Result<(), Failure> {
+    let valid: Vec<_> = backups.iter().filter_map(ListedBackup::usable).collect();
+    let Some(newest) = valid.first() else {
+        return Err(no_valid_backup(directory));
+    };
+    if valid.len() == backups.len() {
+        return Ok(());
+    }
+    let message = format!(
+        "{} of the {} backups in {} cannot be restored; the newest valid backup is {}",
+        backups.len() - valid.len(),
+        backups.len(),
+        directory.display(),
+        newest.file
+    );
+    Err(Failure::new(Exit::Damaged, message))
 }
 
 /// Returns the shards that have no usable backup, although the newest usable one names them. Only
 /// `--verify` reads a backup far enough to find those names.
 fn missing_groups(backups: &[ListedBackup]) -> Vec<GroupId> {
-    let usable = backups.iter().filter_map(|backup| match backup {
-        ListedBackup::Described {
-            summary,
-            error: None,
-        } => Some(summary),
-        ListedBackup::Described { .. } | ListedBackup::Unreadable { .. } => None,
-    });
+    let usable = backups.iter().filter_map(ListedBackup::usable);
     let newest = usable.clone().next();
     let mut groups = (newest.and_then(|summary| summary.other_groups.clone())).unwrap_or_default();
     groups.retain(|group| usable.clone().all(|other| other.group() != Some(*group)));
@@ -281,6 +310,18 @@ enum ListedBackup {
         whole: bool,
         error: String,
     },
+}
+
+impl ListedBackup {
+    fn usable(&self) -> Option<&BackupSummary> {
+        match self {
+            Self::Described {
+                summary,
+                error: None,
+            } => Some(summary),
+            Self::Described { .. } | Self::Unreadable { .. } => None,
+        }
+    }
 }
 
 fn describe(entry: BackupEntry, verify: bool, is_quiet: bool) -> ListedBackup {

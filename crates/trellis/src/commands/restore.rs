@@ -73,7 +73,6 @@ pub(crate) fn run(
         return Err(storage::open_failure(error));
     }
     restrict_umask();
-    // A failed restore leaves the data directory empty, so an older backup can be tried next.
     backup::with_latest(file, group, |file| {
         restore_file(file, &settings, serve, as_json)
     })

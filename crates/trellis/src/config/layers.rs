@@ -36,11 +36,12 @@ impl LoadedConfig {
 
 /// The `TRELLIS_*` variables that supply command-line arguments. They are not settings, so they
 /// are not rejected as unknown keys.
-const CLI_VARIABLES: [&str; 7] = [
+const CLI_VARIABLES: [&str; 8] = [
     "TRELLIS_CONFIG",
     "TRELLIS_ADDR",
     "TRELLIS_API",
     "TRELLIS_CA",
+    "TRELLIS_OWN_GROUP",
     "TRELLIS_TOKEN",
     "TRELLIS_TOKEN_FILE",
     "TRELLIS_WEBHOOK_SECRET",

@@ -35,6 +35,8 @@ spec:
               args: [backup, save, /backups, --keep={{ int .keep }}]
               env:
                 - {name: TRELLIS_ADDR, value: "{{ ternary "https" "http" (ne $tls "") }}://{{ include "trellis.peerName" $ }}:11302"}
+                # Each shard is a release with its own backups. An older image ignores this variable, but would refuse the flag.
+                - {name: TRELLIS_OWN_GROUP, value: "true"}
                 {{- with .tokenSecret }}
                 - {name: TRELLIS_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: token}}}
                 {{- end }}

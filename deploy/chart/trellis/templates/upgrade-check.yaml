@@ -69,7 +69,7 @@ spec:
         {{- if $restore }}
         - name: backup
           {{- include "trellis.container" $ | nindent 10 }}
-          args: [backup, info, {{ include "trellis.restorePath" $ | quote }}]
+          args: [backup, verify, {{ include "trellis.restorePath" $ | quote }}]
           {{- include "trellis.backupReaderResources" $ | nindent 10 }}
           volumeMounts: [{{ include "trellis.readOnlyBackupMount" $ }}]
       volumes: {{- include "trellis.backupVolumes" (list $ $download) | nindent 8 }}

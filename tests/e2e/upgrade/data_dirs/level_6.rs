@@ -59,7 +59,7 @@ pub(super) fn check_data_directory(release: Release) -> ReleaseFixture {
     fixture
 }
 
-/// The queue had two unresolved failed jobs. They were in history, which a backup omits.
+/// The queue had two unresolved failed jobs. These releases did not save them in backups.
 pub(super) fn check_backup(release: Release) -> ReleaseFixture {
     let fixture = level_5::check_backup(release);
     assert_eq!(fixture.assert_responses("level-6/responses.json"), 1);

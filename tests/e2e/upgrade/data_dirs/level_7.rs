@@ -60,7 +60,7 @@ fn check_data_directory(release: Release) {
 fn check_backup(release: Release) {
     let fixture = level_6::check_backup(release);
     fixture.assert_level_7_state();
-    // A backup has no history, so the two unresolved failed jobs of `payments` have expired too.
+    // These backups lack the two unresolved failed jobs of `payments`, which have expired too.
     for (queue, expired) in [("/queues/auto.expired", 1), ("/queues/payments", 2)] {
         assert_eq!(
             fixture.get(queue)["expired_failed_jobs"],

@@ -185,7 +185,7 @@ impl World {
     }
 }
 
-/// Returns the history that a backup of `machine` has: its totals, and its records with their bodies.
+/// Returns the history in a backup of `machine`: its totals, and its records with their bodies.
 fn saved_history(
     machine: &Machine,
     state: &MemoryState,

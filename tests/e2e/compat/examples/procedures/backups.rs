@@ -169,7 +169,7 @@ mod nightly {
                 jobs.put_each_state(&first, "failed");
                 jobs.put_each_state(&first, "other");
                 for machine in [&first, &second] {
-                    machine.run("trellis backup save jobs.trellis");
+                    machine.run("trellis backup save jobs.trellis --own-group");
                 }
                 first.run(
                     "trellis queues delete ledger --yes && trellis queues delete failed --yes",
@@ -232,6 +232,7 @@ mod nightly {
 
             println!("# an empty cluster does not replace the backup");
             machine.run(save.script());
+            assert_contains(&machine.run("stat -c %a jobs.trellis"), "600");
             machine.lose_disk();
             machine.start();
             machine.wait_until_ready();

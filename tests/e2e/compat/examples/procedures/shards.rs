@@ -54,7 +54,7 @@ fn stranded_jobs_and_their_successors_stay_reachable() {
         first.run("trellis tubes place mail --group 1 && trellis queues create mail");
         let mut stranded = Jobs::default();
         stranded.put_each_state(&first, "mail");
-        second.run("trellis backup save jobs.trellis && chown trellis jobs.trellis");
+        second.run("trellis backup save jobs.trellis --own-group && chown trellis jobs.trellis");
         first.run("trellis queues delete mail --yes");
         first.repeat("trellis tubes place mail --group 0");
         let mut current = Jobs::default();
