@@ -79,6 +79,7 @@ STANDALONE: list[Test] = [
     proxies.proxy_service,
     teams.two_teams,
     disasters.restore,
+    disasters.damaged_backup,
     disasters.restore_from_outside,
     disasters.restore_from_bucket,
     disasters.stuck_backup,

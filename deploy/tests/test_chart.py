@@ -266,6 +266,10 @@ class Backups(unittest.TestCase):
         values = with_backup(restore="", directory="a", serviceAccountName="cloud", volumes=[{"name": "key"}], **TRANSFERS)
         self.assertEqual(server_pod(values), server_pod({"accessSecret": "access"}))
 
+    def test_a_release_saves_only_its_own_shard(self) -> None:
+        [container] = containers(backup_pod(render(BACKUPS)))
+        self.assertEqual(variables(container)["TRELLIS_OWN_GROUP"], "true")
+
     def test_backups_use_tls_only_if_the_admin_port_offers_it(self) -> None:
         for mode, scheme in (("both", "https"), ("off", "http")):
             [container] = containers(backup_pod(render({**BACKUPS, **SECURED, "config": {"admin_tls": mode}})))

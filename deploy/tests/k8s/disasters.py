@@ -1,10 +1,11 @@
 """The procedures of docs/operations/kubernetes-recovery.md, with mistakes on the way. Each test gets an empty namespace."""
 
 import json
+import os
 import shlex
 
 from .clients import Client
-from .commands import expect, wait
+from .commands import expect, run_binary, wait
 from .credentials import create_token
 from .manual import fill_in, interrupt, procedure
 from .object_storage import RCLONE_EXAMPLE, rclone_flags, start_server
@@ -89,6 +90,36 @@ def restore(release: Release) -> None:
             terminal.run(undo_script(name))
             client.expect_jobs()
     release.wait_healthy()
+
+
+def damaged_backup(release: Release) -> None:
+    """The newest backup has a flipped bit. Its restore is refused before a volume is deleted, and names the one to use."""
+    client = install_with_backups(release, count=1)
+    back_up(release, "valid")
+    backed_up = dict(client.jobs)
+    client.put_jobs()
+    damaged = bytearray(run_binary(*release.kubectl_line("exec", "trellis-0", "--", "/trellis", "backup", "save", "-")))
+    damaged[len(damaged) // 2] ^= 1
+    # The image has no shell, and `backup copy` refuses a damaged file.
+    release.create_pod(
+        "writer",
+        {
+            "image": os.environ.get("TEST_IMAGE", "docker.io/library/busybox:1.37"),
+            "command": ["sleep", "600"],
+            "volumeMounts": [{"name": "backups", "mountPath": "/backups"}],
+        },
+        volumes=[{"name": "backups", "persistentVolumeClaim": {"claimName": "backups"}}],
+    )
+    release.kubectl("wait", "pod/writer", "--for=condition=ready", "--timeout=180s")
+    [valid] = release.kubectl("exec", "writer", "--", "sh", "-c", "cd /backups && ls *.trellis").split()
+    run_binary(*release.kubectl_line("exec", "-i", "writer", "--", "sh", "-c", "cat > /backups/damaged.trellis"), stdin=bytes(damaged))
+    release.kubectl("delete", "pod/writer", "--now")
+    with open_terminal(release) as terminal:
+        terminal.expect_refusal(f"newest valid backup is /backups/{valid}", restore_script())
+        terminal.expect_refusal("damaged.trellis", interrupt(restore_script("damaged.trellis"), before="backup.restore=damaged")[1])
+        terminal.run(interrupt(restore_script(valid), before=f"backup.restore={valid}")[1])
+    client.jobs = backed_up
+    client.expect_jobs()
 
 
 def restore_from_outside(release: Release) -> None:

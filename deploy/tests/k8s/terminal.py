@@ -28,8 +28,11 @@ class Terminal:
             \n{for_release(script, self.release.name)}"""
 
     def run(self, script: str) -> str:
-        """Every command must succeed. Returns their output."""
-        return run("sh", "-ec", self._with_setup(script))
+        """Every command must succeed, and leave no backup that other users can read. Returns their output."""
+        output = run("sh", "-ec", self._with_setup(script))
+        exposed = [file.name for file in self.directory.glob("*.trellis") if file.stat().st_mode & 0o077]
+        expect(not exposed, f"other users can read {exposed}")
+        return output
 
     def expect_refusal(self, reason: str, script: str) -> None:
         """The script must fail without deleting a volume. As in a terminal, only its own `&&` stops it."""
