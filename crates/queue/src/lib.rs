@@ -40,7 +40,7 @@ pub use entry::{Batch, BatchItem, Entry, EntryContent};
 pub use hold::{Holds, hold_rule};
 pub use id::TubeId;
 pub use level::{FEATURE_LEVEL, Feature, SERVING_LEVEL};
-pub use machine::{ImportSize, LoadError, Machine, TubeCursor, WaitingCursor};
+pub use machine::{ImportSize, LoadError, Machine, RestoredHistory, TubeCursor, WaitingCursor};
 pub use reply::{
     BatchStatus, CommandReply, CommandStatus, DiscardReason, Event, Outcome, Resumed, Timing,
     TimingKind,

@@ -105,11 +105,11 @@ fn read_selected(
         let offset = reader.bytes_read();
         let result = match reader.next_block() {
             Ok(false) => break,
-            Ok(true) => reader.records(),
+            Ok(true) => reader.content(),
             Err(error) => Err(error),
         };
-        let records = match result {
-            Ok(records) => records,
+        let (records, history) = match result {
+            Ok(content) => content,
             Err(
                 error @ (BackupError::Damaged { .. }
                 | BackupError::Truncated { .. }
@@ -187,6 +187,14 @@ fn read_selected(
                     },
                     order,
                 });
+            }
+        }
+        for part in history {
+            if let SavedHistory::FailedJob(job) = part
+                && let Some(tube) = managed.tube_name(job.tube).cloned()
+                && is_selected(&tube)
+            {
+                managed.count_failed_job(tube);
             }
         }
     }
