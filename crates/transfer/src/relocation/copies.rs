@@ -71,20 +71,22 @@ impl JobCopy {
         }
         let mut failed_jobs = BTreeMap::new();
         let mut incomplete_job = None;
-        backup_file::read_failed_jobs(&path, |jobs| {
-            for job in jobs {
-                let record = &job.exit.record;
-                if let Some(queue) = content.managed.tube_name(job.tube)
-                    && queues.contains(queue)
-                {
-                    failed_jobs.insert(record.job, queue.clone());
-                    if !record.exit.as_ref().is_some_and(|exit| exit.keeps_body) {
-                        incomplete_job = Some(record.job);
+        if content.managed.has_failed_jobs() {
+            backup_file::read_failed_jobs(&path, |jobs| {
+                for job in jobs {
+                    let record = &job.exit.record;
+                    if let Some(queue) = content.managed.tube_name(job.tube)
+                        && queues.contains(queue)
+                    {
+                        failed_jobs.insert(record.job, queue.clone());
+                        if !record.exit.as_ref().is_some_and(|exit| exit.keeps_body) {
+                            incomplete_job = Some(record.job);
+                        }
                     }
                 }
-            }
-            Ok(())
-        })?;
+                Ok(())
+            })?;
+        }
         Ok(Self {
             queues,
             content,

@@ -39,7 +39,7 @@ pub(crate) struct ManagedMetadata {
     without_ttr: BTreeSet<JobId>,
     /// The size of the metadata stored after the body, for each message that has such metadata.
     trailer_bytes: BTreeMap<JobId, u32>,
-    /// The number of unresolved failed jobs of each selected queue. Only a restore keeps them.
+    /// The number of unresolved failed jobs of each selected queue. An import does not keep them.
     failed_jobs: BTreeMap<TubeName, u64>,
     /// The number of selected jobs that were reserved. An import makes them ready.
     in_flight: u64,
@@ -147,6 +147,10 @@ impl ManagedMetadata {
 
     pub(crate) fn count_failed_job(&mut self, queue: TubeName) {
         *self.failed_jobs.entry(queue).or_default() += 1;
+    }
+
+    pub(crate) fn has_failed_jobs(&self) -> bool {
+        !self.failed_jobs.is_empty()
     }
 
     pub(crate) fn in_flight(&self) -> u64 {
