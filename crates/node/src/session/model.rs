@@ -472,6 +472,7 @@ impl Clone for ModelSessionTable {
             drain_mode: old.drain_mode,
             is_outranked: old.is_outranked,
             puts_refused: old.puts_refused,
+            holds: old.holds.clone(),
             shutting_down: old.shutting_down,
             drain: old.drain,
             dismissal: old.dismissal,

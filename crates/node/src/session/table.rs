@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use trellis_limits::Budget;
-use trellis_queue::Machine;
+use trellis_queue::{Holds, Machine};
 use trellis_types::{ConnectionId, IncarnationId, SessionId, Timestamp, TubeName, limits};
 
 use super::{
@@ -67,6 +67,8 @@ pub(crate) struct SessionTable {
     pub(crate) is_outranked: bool,
     /// A copy of the replicated flag that makes all nodes refuse puts while disk space is low.
     pub(crate) puts_refused: bool,
+    /// The tubes that a move is filling, according to the routing table.
+    pub(crate) holds: Holds,
     /// No new sessions are accepted, and each existing one closes once its submitted commands are
     /// answered.
     pub(super) shutting_down: bool,
@@ -131,6 +133,7 @@ impl SessionTable {
             drain_mode: false,
             is_outranked: false,
             puts_refused: false,
+            holds: Holds::default(),
             shutting_down: false,
             drain: None,
             dismissal: None,
@@ -394,6 +397,7 @@ impl SessionTable {
             metrics: &self.metrics,
             drain_mode: self.drain_mode || self.is_outranked,
             puts_refused: self.puts_refused,
+            holds: &self.holds,
             now,
             timeout_cutoff,
         });

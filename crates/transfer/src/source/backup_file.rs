@@ -9,7 +9,10 @@ use std::{
 
 use trellis_cli::{exit::Failure, output::notice};
 use trellis_queue::{JobState, RoutingTable, Row};
-use trellis_rpc::codec::decode_row;
+use trellis_rpc::codec::{
+    decode_row,
+    history::{FailedJob, SavedHistory},
+};
 use trellis_store::{BackupError, BackupReader};
 use trellis_types::{GroupId, Timestamp, TubeName};
 use trellis_wire::binlog::{LoggedJob, State};
@@ -54,6 +57,26 @@ pub(crate) fn read_tubes(path: &Path, tubes: &BTreeSet<TubeName>) -> Result<File
     Ok(source)
 }
 
+/// Passes the unresolved failed jobs of a backup to `visit`, one block at a time.
+pub(crate) fn read_failed_jobs(
+    path: &Path,
+    mut visit: impl FnMut(Vec<FailedJob>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let name = path.display().to_string();
+    let to_failure = |error: BackupError| backup_failure(&name, &error);
+    let file = File::open(path).map_err(|error| to_failure(BackupError::Read(error)))?;
+    let mut reader = BackupReader::open(BufReader::new(file)).map_err(to_failure)?;
+    while reader.next_block().map_err(to_failure)? {
+        let (_, history) = reader.content().map_err(to_failure)?;
+        let jobs = history.into_iter().filter_map(|part| match part {
+            SavedHistory::FailedJob(job) => Some(*job),
+            SavedHistory::Unreviewed(..) => None,
+        });
+        visit(jobs.collect())?;
+    }
+    Ok(())
+}
+
 /// The shard of which a backup was taken, and the routing table that it had.
 struct Origin {
     group: Option<GroupId>,
@@ -82,11 +105,11 @@ fn read_selected(
         let offset = reader.bytes_read();
         let result = match reader.next_block() {
             Ok(false) => break,
-            Ok(true) => reader.records(),
+            Ok(true) => reader.content(),
             Err(error) => Err(error),
         };
-        let records = match result {
-            Ok(records) => records,
+        let (records, history) = match result {
+            Ok(content) => content,
             Err(
                 error @ (BackupError::Damaged { .. }
                 | BackupError::Truncated { .. }
@@ -164,6 +187,14 @@ fn read_selected(
                     },
                     order,
                 });
+            }
+        }
+        for part in history {
+            if let SavedHistory::FailedJob(job) = part
+                && let Some(tube) = managed.tube_name(job.tube).cloned()
+                && is_selected(&tube)
+            {
+                managed.count_failed_job(tube);
             }
         }
     }
