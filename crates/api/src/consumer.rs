@@ -47,7 +47,8 @@ pub struct NewConsumer {
     pub secret: Option<String>,
     /// For `url`: how many seconds an outage of the receiver costs no retries. Timeouts, and 5xx
     /// responses that do not report an outage, such as 500, still count until the circuit breaker
-    /// opens. 0 counts every failure. If omitted, the current value is kept; the default is one day.
+    /// opens. 0 counts every failure. If omitted, the current value is kept; the default is one
+    /// day.
     #[serde(
         default,
         deserialize_with = "integer",

@@ -502,8 +502,8 @@ routes! {
 
     /// Delete a schedule
     ///
-    /// Messages that it has already sent are kept. If it has a URL, they are still delivered, unless
-    /// you also delete the queue `schedule/NAME`.
+    /// Messages that it has already sent are kept. If it has a URL, they are still delivered,
+    /// unless you also delete the queue `schedule/NAME`.
     DeleteSchedule(ScheduleName, (), ()) -> () {
         delete "/v1/schedules/{schedule}", Admin on AllQueues at ScheduleOwner as Command;
         delete_schedule(tag = "schedules", params(SchedulePath))

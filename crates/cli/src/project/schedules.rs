@@ -59,7 +59,7 @@ fn merge(fields: &Map<String, Value>, current: Option<&Schedule>) -> serde_json:
             ("priority", to_raw_value(&current.priority)?),
             ("missed", to_raw_value(&current.missed)?),
         ]);
-        // Sending `false` would undo a pause that began after this read. Release 0.8.0 needs `true`.
+        // Sending `false` would undo a pause that began after this read. 0.8.0 needs `true`.
         if current.paused {
             merged.insert("paused", to_raw_value(&true)?);
         }

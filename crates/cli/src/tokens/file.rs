@@ -59,8 +59,8 @@ impl<'a> TokenFile<'a> {
 
 /// Appends `addition` to an access file whose text is `existing`, in the file's own encoding.
 ///
-/// No existing byte changes, so a power loss cannot damage an earlier entry. Renaming a new file over it
-/// would be as safe, but a container that mounts the file would never see a change again.
+/// No existing byte changes, so a power loss cannot damage an earlier entry. Renaming a new file
+/// over it would be as safe, but a container that mounts the file would never see a change again.
 pub fn append(file: &File, existing: &str, addition: &str) -> io::Result<()> {
     check_size(existing.len() + addition.len())?;
     let end = file.metadata()?.len();
