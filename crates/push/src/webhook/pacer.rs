@@ -11,13 +11,19 @@ use tokio::time::Instant;
 
 use super::breaker::{PAUSE_MAX, backoff};
 
-/// The time between retries while no message succeeds.
+/// The time between retries that take turns.
 const RETRY_SPACING: Duration = Duration::from_millis(100);
+/// A message with more failures than this is *persistent*. Its [`backoff`] has stopped growing.
+const TRANSIENT_FAILURES_MAX: u32 = 6;
+/// The longest wait of a persistent message for its turn.
+const PERSISTENT_WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Default)]
 pub(crate) struct RetryPacer {
     /// The earliest time of the retry that was planned last.
     last_turn: Option<Instant>,
+    /// The same for persistent messages, which take turns even while others succeed.
+    last_persistent_turn: Option<Instant>,
     /// The queue's count of finished messages at the latest failure.
     done: u64,
 }
@@ -37,9 +43,14 @@ impl RetryPacer {
         if std::mem::replace(&mut self.done, done) != done {
             self.last_turn = None;
         }
-        let ahead = self.last_turn.unwrap_or(now).saturating_duration_since(now);
-        let wait = (ahead + RETRY_SPACING).min(PAUSE_MAX);
-        self.last_turn = Some(now + wait);
+        let mut wait = take_turn(&mut self.last_turn, PAUSE_MAX, now);
+        if failures > TRANSIENT_FAILURES_MAX {
+            // With a fixed limit, the whole backlog would be sent once per limit, forever. This one
+            // doubles, so a message waits for at most about as long as it has been failing.
+            let factor = 2_u32.saturating_pow(failures - TRANSIENT_FAILURES_MAX);
+            let limit = PAUSE_MAX.saturating_mul(factor).min(PERSISTENT_WAIT_MAX);
+            wait = wait.max(take_turn(&mut self.last_persistent_turn, limit, now));
+        }
         if queue_has_backoff {
             wait
         } else {
@@ -48,9 +59,37 @@ impl RetryPacer {
     }
 }
 
+/// Plans a retry after `last_turn`, but within `limit`, and returns the time until then.
+fn take_turn(last_turn: &mut Option<Instant>, limit: Duration, now: Instant) -> Duration {
+    let ahead = last_turn.unwrap_or(now).saturating_duration_since(now);
+    let wait = (ahead + RETRY_SPACING).min(limit);
+    *last_turn = Some(now + wait.max(ahead));
+    wait
+}
+
 #[cfg(test)]
 mod tests {
+    use std::{cmp::Reverse, collections::BinaryHeap};
+
     use super::*;
+
+    #[test]
+    fn a_large_backlog_that_keeps_failing_slows_down_even_while_others_succeed() {
+        for successes_per_failure in [0, 1] {
+            let (mut pacer, start) = (RetryPacer::default(), Instant::now());
+            let mut due = BinaryHeap::from(vec![Reverse((Duration::ZERO, 1_u32)); 10_000]);
+            let (mut done, mut last_minute) = (0, 0);
+            while let Some(Reverse((time, failures))) = due.pop()
+                && time.as_secs() < 3_600
+            {
+                done += successes_per_failure;
+                last_minute += u32::from(time.as_secs() >= 3_540);
+                let delay = pacer.delay(failures, false, done, start + time);
+                due.push(Reverse((time + delay, failures + 1)));
+            }
+            assert_eq!(last_minute, 600);
+        }
+    }
 
     #[test]
     fn only_a_queue_without_a_backoff_gets_one() {
