@@ -65,6 +65,22 @@ fn omitted_webhook_headers_stay_with_their_origin() {
 }
 
 #[test]
+fn a_file_moves_a_schedule_to_another_origin_if_it_gives_the_headers() {
+    let shell = Shell::new();
+    shell.ok("outgoing pause");
+    let (old, new) = ("http://127.0.0.1:1/", "http://127.0.0.1:2/");
+    let apply = |url: &str, headers: &str| {
+        let webhook = format!("[[queues.consumers]]\nqueue = 'schedule/s'\nurl = '{url}'");
+        let file = format!("{webhook}\n{headers}\n{SCHEDULE}cron = '@yearly'\nurl = '{url}'");
+        shell.run("apply -f -", file)
+    };
+    apply(old, "headers = { X-Key = 'a' }").expect_exit(0, "schedule s: new");
+    apply(new, "").expect_exit(1, "custom headers (x-key)");
+    apply(new, "headers = { X-Key = 'b' }").expect_exit(0, "schedule s: changed");
+    apply(new, "headers = { X-Key = 'b' }").expect_exit(0, "schedule/s: unchanged");
+}
+
+#[test]
 fn a_refusal_by_the_cluster_names_the_line_even_in_a_dry_run() {
     let shell = Shell::new();
     for (rest, location) in [

@@ -95,6 +95,11 @@ pub(super) fn plan(
     let merged = merge(fields, current.as_ref()).map_err(invalid_response)?;
     let request = PutSchedule::request(path, parse_body(&merged)?);
     let mut desired = fields.clone();
+    let webhook_queue = format!("{SCHEDULE_QUEUE_PREFIX}{name}");
+    let moves_webhook = request.body.url.as_deref().is_some_and(|url| {
+        let mut steps = queues.iter();
+        steps.any(|step| step.name == webhook_queue && step.sets_webhook(url))
+    });
     // The cluster normalizes the values, so that different notations of a time compare as equal.
     match client.call(&request.clone().with_query(DryRun { dry_run: true })) {
         Ok(response) => {
@@ -117,6 +122,11 @@ pub(super) fn plan(
         }
         // The file may create the queue. `check_target` verifies that below.
         Err(error) if error.has_code(Code::QueueNotFound) => {}
+        // The file first moves the webhook to this URL, and that step has checked the headers.
+        Err(error)
+            if moves_webhook
+                && error.has_code(Code::Contradiction)
+                && error.field() == Some("url") => {}
         // A one-time schedule may stay in the file after its time has passed.
         Err(error) if error.has_code(Code::BadSchedule) && error.field() == Some("at") => {
             let mut step = Step::diff(name, Map::new(), &json!({}));
@@ -136,7 +146,6 @@ pub(super) fn plan(
         }
         Err(error) => return Err(error),
     }
-    let webhook_queue = format!("{SCHEDULE_QUEUE_PREFIX}{name}");
     let url = if current.is_some() && request.body.url.is_some() {
         client
             .queue(&webhook_queue)?

@@ -113,6 +113,12 @@ impl Step {
         }
     }
 
+    /// Whether the step sets a webhook with this URL.
+    pub(super) fn sets_webhook(&self, url: &str) -> bool {
+        let change = self.settings.get(CONSUMER);
+        change.is_some_and(|change| change.after["url"] == url)
+    }
+
     /// Masks the values of webhook headers, because they are often credentials and reports end up
     /// in CI logs.
     pub(super) fn hide_header_values(&mut self) {
