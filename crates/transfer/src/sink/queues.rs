@@ -397,7 +397,7 @@ pub(crate) fn saved_consumer(saved: Consumer) -> Result<NewConsumer, ClientError
         url: Some(saved.url),
         secret: saved.secrets.first().map(|secret| secret.text().to_owned()),
         outage_grace_s: saved.outage_grace_s,
-        headers: (!saved.headers.is_empty()).then(|| headers.collect()),
+        headers: Some(headers.collect()),
         id_prefix: Some(saved.id_prefix),
         // The concurrency limit is restored with the queue's settings.
         concurrency: None,
