@@ -1,7 +1,7 @@
 //! Tells the exits that a run has caused from those that it has not.
 //!
 //! Every process must keep running until the run sends it a signal that ends it, or injects a fault
-//! that must end it with a certain exit code.
+//! that must end it in a certain way.
 
 use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus, time::Duration};
 
@@ -10,13 +10,13 @@ use rustix::process::Signal;
 use super::{Cluster, node_name};
 
 /// The exit code of a node that has found damage in its data directory.
-const EXIT_DAMAGED: i32 = 65;
+pub(super) const EXIT_DAMAGED: i32 = 65;
 
 /// The exit code of a node whose write or sync has failed.
 pub(crate) const EXIT_DISK_FAILED: i32 = 74;
 
 /// The exit code of a node that must be restarted to be rebuilt.
-const EXIT_REBUILDING: i32 = 75;
+pub(super) const EXIT_REBUILDING: i32 = 75;
 
 /// The exit code of a node whose data directory does not fit its cluster, because it is stale or
 /// belongs to a removed member.
@@ -25,24 +25,38 @@ pub(crate) const EXIT_INCOMPATIBLE: i32 = 76;
 /// How much of its log the description of an exit includes.
 const LOG_LINES: usize = 20;
 
+/// Why a node exits with [`EXIT_INCOMPATIBLE`]. Only its message tells the guards apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rejection {
+    Removed,
+    Stale,
+}
+
+impl Rejection {
+    fn phrase(self) -> &'static str {
+        match self {
+            Self::Removed => "was removed from the cluster",
+            Self::Stale => "this data directory is an outdated copy",
+        }
+    }
+}
+
 /// A way in which a process can end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exit {
     Code(i32),
     Signal(Signal),
+    Rejected(Rejection),
 }
 
 impl Exit {
-    pub(super) const OF_DAMAGED_NODE: [Self; 3] = [
-        Self::Code(EXIT_DAMAGED),
-        Self::Code(EXIT_DISK_FAILED),
-        Self::Code(EXIT_REBUILDING),
-    ];
-
-    fn matches(self, status: ExitStatus) -> bool {
+    fn matches(self, status: ExitStatus, log_tail: &str) -> bool {
         match self {
             Self::Code(code) => status.code() == Some(code),
             Self::Signal(signal) => status.signal() == Some(signal.as_raw()),
+            Self::Rejected(rejection) => {
+                status.code() == Some(EXIT_INCOMPATIBLE) && log_tail.contains(rejection.phrase())
+            }
         }
     }
 }
@@ -51,6 +65,11 @@ impl Cluster {
     /// Allows the node's current process to exit with `code`, as the reaction to a fault.
     pub(crate) fn allow_exit(&mut self, node: usize, code: i32) {
         self.allow(node, Exit::Code(code));
+    }
+
+    /// Allows the node's current process to exit because its peers reject it for this reason.
+    pub(crate) fn allow_rejection(&mut self, node: usize, rejection: Rejection) {
+        self.allow(node, Exit::Rejected(rejection));
     }
 
     /// Allows the exits that `signal` causes. Call this before sending it.
@@ -84,14 +103,16 @@ impl Cluster {
         if process.is_alive() {
             return;
         }
-        if let Some(allowed) = self.allowed_exits.remove(&node)
-            && let Ok(status) = process.wait_for_exit(Duration::ZERO)
-            && !allowed.iter().any(|exit| exit.matches(status))
+        let Some(allowed) = self.allowed_exits.remove(&node) else {
+            return;
+        };
+        let log_tail = process.log_tail(LOG_LINES);
+        if let Ok(status) = process.wait_for_exit(Duration::ZERO)
+            && !allowed.iter().any(|exit| exit.matches(status, &log_tail))
         {
             self.unexpected_exits.push(format!(
-                "{} exited unasked ({status}); its log ends with:\n{}",
-                node_name(node),
-                process.log_tail(LOG_LINES)
+                "{} exited unasked ({status}); its log ends with:\n{log_tail}",
+                node_name(node)
             ));
         }
     }
@@ -150,6 +171,38 @@ mod tests {
             cluster.start(0).unwrap();
             cluster.wait_for_exit(0, TIMEOUT).unwrap();
             assert_eq!(cluster.unexpected_exits().len(), expected + 1, "{code}");
+        }
+    }
+
+    #[test]
+    fn a_removal_does_not_excuse_another_guard() {
+        for (reason, expected) in [(Rejection::Removed, 0), (Rejection::Stale, 1)] {
+            let phrase = reason.phrase();
+            let mut cluster = started(&format!("echo {phrase} >&2; exit {EXIT_INCOMPATIBLE}"));
+            cluster.allow_rejection(0, Rejection::Removed);
+            cluster.wait_for_exit(0, TIMEOUT).unwrap();
+            assert_eq!(cluster.unexpected_exits().len(), expected, "{reason:?}");
+        }
+    }
+
+    #[test]
+    fn damage_excuses_only_its_detection_and_only_until_the_rebuild() {
+        for (code, is_rebuilt, expected) in [
+            (EXIT_DAMAGED, false, 0),
+            (EXIT_DAMAGED, true, 1),
+            (EXIT_DISK_FAILED, false, 1),
+            (EXIT_REBUILDING, false, 1),
+        ] {
+            let mut cluster = started(&format!("exit {code}"));
+            cluster.allow_exit(0, code);
+            cluster.wait_for_exit(0, TIMEOUT).unwrap();
+            cluster.mark_damaged(0);
+            if is_rebuilt {
+                cluster.mark_rebuilt(0);
+            }
+            cluster.start(0).unwrap();
+            cluster.wait_for_exit(0, TIMEOUT).unwrap();
+            assert_eq!(cluster.unexpected_exits().len(), expected, "{code}");
         }
     }
 

@@ -45,7 +45,7 @@ use trellis_testkit::{
     recording::{NodeAddress, Recording},
 };
 
-pub(crate) use exits::{EXIT_DISK_FAILED, EXIT_INCOMPATIBLE};
+pub(crate) use exits::{EXIT_DISK_FAILED, EXIT_INCOMPATIBLE, Rejection};
 pub(crate) use groups::MOVING_TUBE;
 pub(crate) use links::LinkSettings;
 pub(crate) use setup::LoopbackSetup;
@@ -87,7 +87,8 @@ pub struct Cluster {
     frozen: Vec<usize>,
     /// The nodes whose files were corrupted. Waiting for readiness restarts them if they exit, and
     /// rebuilds them if they are quarantined.
-    damaged: Vec<usize>,
+    /// The value is `false` once the node has been rebuilt.
+    damaged: BTreeMap<usize, bool>,
     /// The nodes that the faults of the current step affect.
     affected: Vec<usize>,
     /// The last byte of the address on which each node listens for peers.
@@ -126,7 +127,7 @@ impl Cluster {
             group_size,
             current_group: 0,
             frozen: Vec::new(),
-            damaged: Vec::new(),
+            damaged: BTreeMap::new(),
             affected: Vec::new(),
             peer_hosts: Vec::new(),
             allowed_exits: BTreeMap::new(),
@@ -363,7 +364,12 @@ impl Cluster {
 
     /// Records that the node's files were corrupted, which it may detect at any later time.
     pub fn mark_damaged(&mut self, node: usize) {
-        self.damaged.push(node);
+        self.damaged.insert(node, true);
+    }
+
+    /// Records that the node's next process starts without the corrupted files.
+    fn mark_rebuilt(&mut self, node: usize) {
+        self.damaged.insert(node, false);
     }
 
     /// Records the start or the end of a fault in the history, if a workload is attached.

@@ -8,7 +8,7 @@ use serde_json::Value;
 use trellis_checker::history::NodeEvent;
 use trellis_testkit::process::NodeProcess;
 
-use super::{Cluster, Exit, wait_until};
+use super::{Cluster, Exit, exits::EXIT_DAMAGED, wait_until};
 
 impl Cluster {
     /// Kills the node with SIGKILL, waits until its process has exited, and records that in the
@@ -27,8 +27,8 @@ impl Cluster {
         self.check_exit(node);
         self.nodes[node].start()?;
         let allowed = self.allowed_exits.entry(node).or_default();
-        if self.damaged.contains(&node) {
-            allowed.extend(Exit::OF_DAMAGED_NODE);
+        if self.damaged.get(&node) == Some(&true) {
+            allowed.push(Exit::Code(EXIT_DAMAGED));
         }
         self.record_event(node, NodeEvent::Started);
         Ok(())

@@ -14,7 +14,9 @@ use serde_json::Value;
 use trellis_checker::history::NodeEvent;
 use trellis_testkit::admin::{self, HttpResponse, http_request};
 
-use super::{Cluster, READY_TIMEOUT, node_name, wait::POLL_INTERVAL, wait_until};
+use super::{
+    Cluster, READY_TIMEOUT, exits::EXIT_REBUILDING, node_name, wait::POLL_INTERVAL, wait_until,
+};
 
 /// The timeout of a status request. It allows for a busy machine; a dead node refuses the
 /// connection at once.
@@ -143,7 +145,7 @@ impl Cluster {
         let members = self.members().to_vec();
         let result = wait_until(timeout, "all members are ready", || {
             for node in &members {
-                if self.damaged.contains(node) {
+                if self.damaged.contains_key(node) {
                     self.restart_or_rebuild(*node)?;
                 }
                 if !self.nodes[*node].is_alive() {
@@ -199,10 +201,12 @@ impl Cluster {
         }
         let status = self.status(node)?;
         if let Some(reason) = status["quarantined"].as_str() {
+            self.allow_exit(node, EXIT_REBUILDING);
             let response =
                 self.admin_request(node, "POST", "/v1/rebuild", "{}", REBUILD_TIMEOUT)?;
             // A repeated request is refused, because the data has already been moved aside.
             if response.status == 200 {
+                self.mark_rebuilt(node);
                 println!("    {} is quarantined: {reason}; rebuilt", node_name(node));
             }
         }

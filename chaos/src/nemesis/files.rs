@@ -14,7 +14,7 @@ use trellis_checker::history::NodeEvent;
 use trellis_store::tamper::inject_torn_write;
 
 use super::{InjectedFault, Nemesis};
-use crate::cluster::{Cluster, EXIT_INCOMPATIBLE, node_name};
+use crate::cluster::{Cluster, EXIT_INCOMPATIBLE, Rejection, node_name};
 
 /// How long a node may take to learn from its peers that it must not participate, and to exit.
 pub(super) const REJECTION_TIMEOUT: Duration = Duration::from_secs(40);
@@ -49,8 +49,12 @@ fn copy_dir(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Waits until the node exits, and verifies that its exit code is [`EXIT_INCOMPATIBLE`].
-pub(super) fn wait_for_rejection(cluster: &mut Cluster, node: usize) -> Result<()> {
-    cluster.allow_exit(node, EXIT_INCOMPATIBLE);
+pub(super) fn wait_for_rejection(
+    cluster: &mut Cluster,
+    node: usize,
+    reason: Rejection,
+) -> Result<()> {
+    cluster.allow_rejection(node, reason);
     cluster.node(node).wait_for_exit(REJECTION_TIMEOUT)?;
     cluster.record_event(node, NodeEvent::Killed);
     let code = cluster.node(node).exit_code();
@@ -86,7 +90,7 @@ impl Nemesis for StaleDataDir {
         copy_dir(&copy_path, &data_dir)?;
         fs::remove_dir_all(&copy_path)?;
         cluster.start(node)?;
-        wait_for_rejection(cluster, node)?;
+        wait_for_rejection(cluster, node, Rejection::Stale)?;
         self.node = Some(node);
         let observation = format!("{} rejected its stale data directory", node_name(node));
         Ok(InjectedFault::new([node], observation))

@@ -10,9 +10,7 @@ use rand::rngs::StdRng;
 use trellis_checker::history::FaultStage;
 
 use super::{InjectedFault, Nemesis, files::wait_for_rejection};
-use crate::cluster::{
-    Cluster, EXIT_INCOMPATIBLE, READY_TIMEOUT, node_name, peer_address, wait_until,
-};
+use crate::cluster::{Cluster, READY_TIMEOUT, Rejection, node_name, peer_address, wait_until};
 
 /// How long a membership change may take while a node is down.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,7 +42,7 @@ pub(super) fn configure_to_join(cluster: &mut Cluster, node: usize) {
 /// Removes a member by name, retrying until the cluster accepts or [`CHANGE_TIMEOUT`] has passed.
 pub(super) fn remove_member(cluster: &mut Cluster, node: usize, force: bool) -> Result<()> {
     let path = format!("/v1/members/{}?force={force}", node_name(node));
-    cluster.allow_exit(node, EXIT_INCOMPATIBLE);
+    cluster.allow_rejection(node, Rejection::Removed);
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {
         let (leader, _) = wait_until(CHANGE_TIMEOUT, "there is a leader", || {
@@ -117,7 +115,7 @@ impl Nemesis for AddMember {
         cluster.wait_until_ready(CHANGE_TIMEOUT)?;
         // Return to three members, which later steps expect.
         remove_member(cluster, added, false)?;
-        wait_for_rejection(cluster, added)?;
+        wait_for_rejection(cluster, added, Rejection::Removed)?;
         fs::remove_dir_all(cluster.data_dir(added))?;
         Ok(())
     }
@@ -154,10 +152,10 @@ impl Nemesis for RemoveMember {
             .into_iter()
             .find(|node| *node != victim && *node != leader)
             .context("no third node")?;
-        cluster.allow_exit(victim, EXIT_INCOMPATIBLE);
         // Otherwise the removal could still be waiting for the drain when the leader is killed.
-        cluster.admin_request(victim, "POST", "/v1/drain?wait=5", "{}", CHANGE_TIMEOUT)?;
         wait_until(CHANGE_TIMEOUT, "the node is drained", || {
+            // This has no effect unless it starts the drain, or repeats one that has timed out.
+            cluster.admin_request(victim, "POST", "/v1/drain?wait=5", "{}", CHANGE_TIMEOUT)?;
             let status = cluster.status(victim)?;
             ensure!(status["drain"] == "drained", "{status}");
             Ok(())
@@ -167,6 +165,7 @@ impl Nemesis for RemoveMember {
         record_sync_hang(cluster, third, FaultStage::Begin);
         cluster.disk(third)?.send("on sync hang 60 path=*log/*")?;
         let path = format!("/v1/members/{}?force=true", node_name(victim));
+        cluster.allow_rejection(victim, Rejection::Removed);
         let response = cluster.admin_request(leader, "DELETE", &path, "", BLOCKED_TIME);
         let is_still_listed = lists_member(cluster, leader, victim);
         cluster.kill(leader)?;
@@ -179,7 +178,7 @@ impl Nemesis for RemoveMember {
         ensure!(!is_still_listed?, "the leader did not append the removal");
         // The removal is a single entry, which the next leader either commits or overwrites.
         remove_member(cluster, victim, true)?;
-        wait_for_rejection(cluster, victim)?;
+        wait_for_rejection(cluster, victim, Rejection::Removed)?;
         let data = cluster.data_dir(victim);
         fs::remove_dir_all(&data)?;
         configure_to_join(cluster, victim);
@@ -215,7 +214,7 @@ impl Nemesis for RemovedMemberReturns {
         cluster.kill(node)?;
         remove_member(cluster, node, true)?;
         cluster.start(node)?;
-        wait_for_rejection(cluster, node)?;
+        wait_for_rejection(cluster, node, Rejection::Removed)?;
         self.node = Some(node);
         let observation = format!("{} was removed, restarted and rejected", node_name(node));
         Ok(InjectedFault::new([node], observation))

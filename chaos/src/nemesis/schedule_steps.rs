@@ -24,7 +24,7 @@ use super::{
     members::{configure_to_join, remove_member},
 };
 use crate::{
-    cluster::{Cluster, EXIT_INCOMPATIBLE, node_name},
+    cluster::{Cluster, Rejection, node_name},
     result::FaultRecord,
 };
 
@@ -236,7 +236,7 @@ impl GroupFaults {
         let spare = cluster.free_host().context("no host is free")?;
         let label = format!("{operation:?}");
         if operation == Operation::RemoveNode {
-            cluster.allow_exit(spare, EXIT_INCOMPATIBLE);
+            cluster.allow_rejection(spare, Rejection::Removed);
             self.removal = Some(record_start(cluster, REMOVAL, &label, &[spare]));
         } else {
             // A fault record must name a host to identify its group. Use the spare host, because
