@@ -21,6 +21,7 @@ use tokio::{
     time::Instant,
 };
 use trellis_checker::history::{FaultStage, NodeEvent, Record};
+use trellis_cluster::FatalError;
 use trellis_node::NodeSettings;
 use trellis_queue::SERVING_LEVEL;
 use trellis_types::Timestamp;
@@ -69,6 +70,17 @@ pub(super) enum StopCause {
     ForeignDisk,
     /// Excuses that the node stops because it was removed.
     Removal,
+}
+
+impl StopCause {
+    /// Whether this fault explains that a node stops with `reason`, which is no fail-stop.
+    pub(super) fn explains(self, reason: &FatalError) -> bool {
+        match self {
+            Self::FailedDisk => false,
+            Self::ForeignDisk => matches!(reason, FatalError::Hello(_)),
+            Self::Removal => reason.is_removal(),
+        }
+    }
 }
 
 /// A fail-stop whose reason contains one of these is a violation, even if the disk has failed.
@@ -219,10 +231,9 @@ impl World {
             let message = format!("{} does not start: {error}", host.name);
             self.violations.push(message);
         } else if let Some(reason) = host.stop_reason() {
-            let may_be_removed =
-                self.may_be_removed.contains(&host.id) || self.may_stop(index, StopCause::Removal);
-            let is_expected = self.may_stop(index, StopCause::ForeignDisk)
-                || (may_be_removed && reason.is_removal());
+            let mut causes = self.stop_causes.iter();
+            let is_expected = causes.any(|(id, cause)| *id == host.id && cause.explains(&reason))
+                || (self.may_be_removed.contains(&host.id) && reason.is_removal());
             if !is_expected {
                 let message = format!("{} stops: {reason}", host.name);
                 self.violations.push(message);

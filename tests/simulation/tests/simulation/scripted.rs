@@ -86,3 +86,13 @@ fn empty_founders_form_no_cluster_beside_survivors() {
 fn of_nodes_that_first_ran_alone_only_one_accepts_puts() {
     scripted::of_nodes_that_first_ran_alone_only_one_accepts_puts();
 }
+
+#[test]
+fn a_fault_excuses_only_the_stop_that_it_explains() {
+    scripted::a_fault_excuses_only_the_stop_that_it_explains();
+}
+
+#[test]
+fn a_drain_that_fails_after_refusing_clients_returns_the_node_to_service() {
+    scripted::a_drain_that_fails_after_refusing_clients_returns_the_node_to_service();
+}

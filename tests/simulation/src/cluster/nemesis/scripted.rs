@@ -27,11 +27,13 @@ pub use self::founders::{
 };
 pub use self::maintenance::{
     a_damaged_leader_hands_over_only_to_an_intact_voter,
+    a_drain_that_fails_after_refusing_clients_returns_the_node_to_service,
     a_new_cluster_serves_without_a_member_that_has_never_reported,
     a_snapshot_that_is_requested_during_another_is_written,
     old_data_is_served_after_a_lost_member_is_removed,
     the_level_does_not_rise_while_a_member_is_draining,
 };
+pub use self::stops::a_fault_excuses_only_the_stop_that_it_explains;
 use super::{
     super::{
         active_fault::Undo, clients::client_context, fault::Fault, host::address, net::Net,
@@ -44,6 +46,7 @@ use super::{
 mod clients;
 mod founders;
 mod maintenance;
+mod stops;
 
 /// How long a test waits for nodes to become ready or reach another expected state.
 const READY_TIMEOUT_MS: u64 = 60_000;

@@ -1,4 +1,4 @@
-//! Tests of scrubs, snapshots and upgrades that need an exact order of events.
+//! Tests of scrubs, snapshots, drains and upgrades that need an exact order of events.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use trellis_checker::{
     history::{Body, Call, Reply},
     workload::Profile,
 };
-use trellis_cluster::verify_rebuild_source;
+use trellis_cluster::{DRAIN_FAILED, DrainLimits, verify_rebuild_source};
 use trellis_testkit::recording::request_once;
 use trellis_types::{Priority, Seconds};
 
@@ -24,13 +24,13 @@ use crate::cluster::{
 /// that a request to verify its data starts a new scrub, instead of returning the last result.
 const SETTLING_MS: u64 = 3_000;
 
-fn start_all(world: &mut World) {
+pub(super) fn start_all(world: &mut World) {
     trellis_consensus::run_blocking_inline();
     (0..3).for_each(|index| world.start(index));
     wait_until_all_ready(world);
 }
 
-fn restart(world: &mut World, host: usize) {
+pub(super) fn restart(world: &mut World, host: usize) {
     world.kill(host, true, 0);
     world.start(host);
 }
@@ -86,6 +86,36 @@ fn put(world: &mut World, host: usize, client: u32) -> u64 {
     let reply = world.join(READY_TIMEOUT_MS, request).flatten();
     assert!(matches!(reply, Some(Reply::Inserted { .. })), "{reply:?}");
     world.hosts[host].status().expect("a node").applied
+}
+
+/// Another voter fails while the drain disconnects clients.
+pub fn a_drain_that_fails_after_refusing_clients_returns_the_node_to_service() {
+    let mut world = three_node_world(1);
+    start_all(&mut world);
+    let leader = world.leader().expect("a leader");
+    let other = (leader + 1) % 3;
+    let wait_for_step = |world: &mut World, start: &str| {
+        let is_reached = world.run_until(READY_TIMEOUT_MS, |world| {
+            let step = world.hosts[leader].status().and_then(|status| status.drain);
+            step.is_some_and(|step| step.starts_with(start))
+        });
+        assert!(is_reached, "{start}\n{}", world.describe_nodes());
+    };
+    world.hosts[leader].spawn(|node| async move {
+        let limit = Duration::from_secs(20);
+        node.cluster().start_drain(DrainLimits {
+            majority: limit,
+            jobs: limit,
+        });
+    });
+    wait_for_step(&mut world, "disconnecting");
+    world.kill(other, true, 0);
+    wait_for_step(&mut world, DRAIN_FAILED);
+
+    let is_ready = world.run_until(READY_TIMEOUT_MS, |world| world.hosts[leader].is_ready());
+    assert!(is_ready, "{}", world.describe_nodes());
+    put(&mut world, leader, 0);
+    assert_eq!(world.violations, Vec::<String>::new());
 }
 
 /// The first snapshot waits for the leader's log to sync, while the followers commit more entries.
