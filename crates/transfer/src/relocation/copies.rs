@@ -79,7 +79,7 @@ impl JobCopy {
                         && queues.contains(queue)
                     {
                         failed_jobs.insert(record.job, queue.clone());
-                        if !record.exit.as_ref().is_some_and(|exit| exit.keeps_body) {
+                        if !job.has_body() {
                             incomplete_job = Some(record.job);
                         }
                     }

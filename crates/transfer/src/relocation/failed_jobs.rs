@@ -71,6 +71,15 @@ pub(super) fn import(
         let path = directory.path().join(file);
         read_failed_jobs(&path, |mut jobs| {
             jobs.retain(|job| copy.failed_jobs.contains_key(&id(job)) && seen.insert(id(job)));
+            // Release 0.8.0 deletes a queue that has such a job. A retry would run part of its body.
+            for job in jobs.iter().filter(|job| !job.has_body()) {
+                notice(&format!(
+                    "warning: the failed job {} of {} does not move, because history has not kept its body",
+                    id(job),
+                    copy.failed_jobs[&id(job)]
+                ));
+            }
+            jobs.retain(FailedJob::has_body);
             let by_queue = jobs.chunk_by(|one, other| one.tube == other.tube);
             // Every run forms the same batches.
             for batch in by_queue.flat_map(batches) {

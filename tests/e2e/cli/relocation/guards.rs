@@ -322,10 +322,14 @@ mod release_01071ffd {
     use super::*;
 
     #[test]
-    fn its_interrupted_move_is_finished_with_the_retention() {
+    fn its_interrupted_move_is_finished_with_the_retention_and_whole_failed_jobs() {
         let shell = two_shards();
         shell.ok("queues create a.mail --retention 1h");
         shell.ok("queues send a.mail 1");
+        shell.ok("queues create a.failing --history 1h --history-bytes 64KiB");
+        shell.give_up_on("a.failing", "2");
+        // History keeps only a prefix of a body that exceeds half of its limit.
+        shell.give_up_on("a.failing", &"x".repeat(40_000));
         let mut old = shell.command(&Release::V0_8.binary(), b"");
         old.args(MOVE.split(' ')).arg("--yes");
         let mut command = ChildGuard(old.spawn().expect("it starts"));
@@ -337,6 +341,7 @@ mod release_01071ffd {
         shell.relocate();
         assert_eq!(bodies(&shell, "a.mail"), [1]);
         assert_eq!(shell.get("a.mail")["settings"]["retention_s"], 3_600);
+        assert_eq!(shell.get("a.failing")["failed_jobs"], 1);
         assert_serves(&shell, "a.mail");
     }
 }

@@ -28,6 +28,14 @@ pub struct FailedJob {
     pub body: Bytes,
 }
 
+impl FailedJob {
+    /// Whether `body` is the whole body, so that the job can run again.
+    pub fn has_body(&self) -> bool {
+        let exit = self.exit.record.exit.as_ref();
+        exit.is_some_and(|exit| exit.keeps_body)
+    }
+}
+
 /// A part of message history in a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SavedHistory {
