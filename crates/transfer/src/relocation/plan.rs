@@ -123,6 +123,12 @@ impl Plan {
             }
         }
         schedules::check(remote, &scheduled)?;
+        for schedule in &scheduled {
+            let (_, queue) = &plan.queues[&tube_name(&schedule.queue)?];
+            if is_closed(queue) {
+                schedules::check_closed(schedule)?;
+            }
+        }
         Ok(Some(plan))
     }
 

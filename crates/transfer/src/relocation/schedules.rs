@@ -11,7 +11,12 @@ use trellis_api::{
     schedules::{DryRun, LastStatus, Missed, NewSchedule, Schedule, ScheduleName, ScheduleQuery},
     send::NewMessages,
 };
-use trellis_cli::{client::ClientError, exit::Failure, output::notice, utc};
+use trellis_cli::{
+    client::ClientError,
+    exit::{Exit, Failure},
+    output::notice,
+    utc,
+};
 use trellis_types::TubeName;
 
 use super::{
@@ -61,6 +66,20 @@ pub(super) fn check(remote: &Remote, schedules: &[Schedule]) -> Result<(), Failu
             .map_err(|error| named(error, schedule))?;
     }
     Ok(())
+}
+
+/// Fails if the schedule of a closed queue has or may get a run that waits for the queue to open.
+/// Neither a new schedule nor the closed queue could take that run.
+pub(super) fn check_closed(schedule: &Schedule) -> Result<(), Failure> {
+    let has_run = !schedule.next.is_empty() || schedule.last_status == Some(LastStatus::Failed);
+    if schedule.paused || schedule.missed == Missed::Skip || !has_run {
+        return Ok(());
+    }
+    let reason = format!(
+        "the schedule {} could lose a run, because {} is closed: open the queue, or pause the schedule",
+        schedule.name, schedule.queue
+    );
+    Err(Failure::new(Exit::Failed, reason))
 }
 
 /// Deletes the schedules, and creates them in their queues' new shards. A name can exist in only one

@@ -133,6 +133,19 @@ fn a_schedule_that_becomes_due_during_an_interruption_runs_once() {
 }
 
 #[test]
+fn a_schedule_whose_run_would_wait_for_a_closed_queue_stops_the_move() {
+    let shell = two_shards();
+    shell.ok("queues create a.mail");
+    shell.ok("schedules create nightly --cron @yearly --queue a.mail");
+    shell.ok("queues set a.mail --closed=true --yes");
+    shell
+        .run(&format!("{MOVE} --yes"), "")
+        .expect_exit(1, "nightly could lose a run");
+    shell.ok("schedules pause nightly");
+    shell.relocate();
+}
+
+#[test]
 fn a_paused_tube_is_not_placed_and_moves_with_its_pause() {
     let shell = two_shards();
     let mut worker = Client::for_tube(shell.cluster.address(0), &tube("a.mail")).expect("a client");
