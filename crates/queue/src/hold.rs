@@ -22,7 +22,11 @@ pub fn hold_rule(pattern: &str) -> String {
 
 /// The tubes for which one shard accepts only imported jobs.
 #[derive(Clone, Debug, Default)]
-pub struct Holds(Vec<Hold>);
+pub struct Holds {
+    holds: Vec<Hold>,
+    /// The table that has the holds, and their shard.
+    routing: Option<(RoutingTable, GroupId)>,
+}
 
 #[derive(Clone, Debug)]
 struct Hold {
@@ -48,13 +52,23 @@ impl Holds {
                 exceptions: patterns.filter(is_exception).collect(),
             });
         }
-        Self(holds)
+        Self {
+            holds,
+            routing: Some((table.clone(), group)),
+        }
+    }
+
+    /// Whether the table assigns the tube to another shard. A job for it then shows that the table
+    /// may be outdated, and may lack the tube's hold.
+    pub fn is_foreign(&self, tube: &TubeName) -> bool {
+        let routing = self.routing.as_ref();
+        routing.is_some_and(|(table, group)| table.owner(tube) != *group)
     }
 
     /// Whether the tube accepts only imported jobs.
     pub fn contains(&self, tube: &TubeName) -> bool {
         let matches = |pattern: &String| QueuePattern::new(pattern).matches(tube.as_str());
-        self.0
+        self.holds
             .iter()
             .any(|hold| matches(&hold.pattern) && !hold.exceptions.iter().any(matches))
     }
@@ -91,6 +105,8 @@ mod tests {
             let tube = TubeName::parse(name.as_bytes()).unwrap();
             let holds = Holds::of(&table, GroupId(group));
             assert_eq!(holds.contains(&tube), is_held, "{name} in {group}");
+            let owner = u16::from(name != "b.mail");
+            assert_eq!(holds.is_foreign(&tube), group != owner, "{name} in {group}");
         }
     }
 }

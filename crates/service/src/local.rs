@@ -225,6 +225,10 @@ impl LocalQueues {
     /// Submits one command to this group's log, and returns its reply.
     pub async fn execute<C: ManagedCommand>(&self, command: C) -> Result<C::Reply, Problem> {
         let (node, command) = (self.node()?, command.into_command());
+        // A node that has not learned of a move's placement may lack its hold too (ADR 0054).
+        if self.adds_jobs_to_foreign_tube(&command) {
+            Box::pin(self.catch_up()).await?;
+        }
         let _claim = match &self.limited_token {
             Some(token) => node
                 .data_plane()
@@ -239,6 +243,17 @@ impl LocalQueues {
             CommandError::Refused(QueueError::TooMany) => self.queue_limit_problem(),
             error => command_problem(error),
         })
+    }
+
+    /// Whether this node's routing table assigns the tube of a put or send to another group.
+    fn adds_jobs_to_foreign_tube(&self, command: &Command) -> bool {
+        let tube = match command {
+            Command::Put { tube, .. } => tube,
+            Command::Send(send) => &send.tube,
+            _ => return false,
+        };
+        self.routing()
+            .is_some_and(|(home, table)| table.owner(tube) != home)
     }
 
     /// Names the limit at which the state machine has refused a new queue.

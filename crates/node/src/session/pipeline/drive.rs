@@ -166,6 +166,12 @@ impl SessionState {
             SlotAction::Submit(command) if overtakes_move(&command, context.holds) => {
                 RequestState::Done(SessionReply::WrongGroup)
             }
+            // This node may lag behind the sender's table, and so lack a hold. The sender retries.
+            SlotAction::Submit(Command::Put { tube, .. })
+                if self.kind == SessionKind::Remote && context.holds.is_foreign(&tube) =>
+            {
+                RequestState::Done(SessionReply::WrongGroup)
+            }
             SlotAction::Submit(_) if timed_out => RequestState::Done(SessionReply::InternalError),
             // The node is draining, so the reserve is refused.
             SlotAction::Submit(command)
