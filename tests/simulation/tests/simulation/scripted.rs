@@ -86,3 +86,8 @@ fn empty_founders_form_no_cluster_beside_survivors() {
 fn of_nodes_that_first_ran_alone_only_one_accepts_puts() {
     scripted::of_nodes_that_first_ran_alone_only_one_accepts_puts();
 }
+
+#[test]
+fn a_hold_admits_only_imports_through_lag_and_crashes() {
+    scripted::a_hold_admits_only_imports_through_lag_and_crashes();
+}

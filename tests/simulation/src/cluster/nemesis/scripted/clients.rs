@@ -19,17 +19,17 @@ use crate::cluster::{
 const NODE_LEASE: Duration = Duration::from_secs(10);
 
 /// The hosts 0 to 2 form shard 0. These form shard 1, which owns the names `far*`.
-const FAR_HOSTS: [usize; 3] = [3, 4, 5];
+pub(super) const FAR_HOSTS: [usize; 3] = [3, 4, 5];
 
 /// The head and the body of an HTTP response. Both are empty if the connection broke.
 #[derive(Debug, Default)]
-struct Response {
+pub(super) struct Response {
     head: String,
-    body: String,
+    pub(super) body: String,
 }
 
 impl Response {
-    fn has_status(&self, status: u16) -> bool {
+    pub(super) fn has_status(&self, status: u16) -> bool {
         self.head.starts_with(&format!("HTTP/1.1 {status}"))
     }
 
@@ -46,7 +46,7 @@ fn start_one_shard(node_lease: Duration) -> World {
     world
 }
 
-fn start_two_shards() -> World {
+pub(super) fn start_two_shards() -> World {
     let mut world = start_one_shard(NODE_LEASE);
     let names = FAR_HOSTS.map(|host| format!("far-{host}"));
     for name in &names {
@@ -64,7 +64,7 @@ fn start_two_shards() -> World {
     world
 }
 
-fn connect(
+pub(super) fn connect(
     world: &World,
     host: usize,
     port: Port,
@@ -97,7 +97,7 @@ async fn read_response(stream: &mut BufReader<Socket>) -> Option<Response> {
     Some(Response { head, body })
 }
 
-fn start_request_with(
+pub(super) fn start_request_with(
     world: &mut World,
     host: usize,
     line: &str,
@@ -138,7 +138,7 @@ fn stop(world: &mut World, host: usize, timeout: Duration) -> u64 {
 }
 
 /// Cuts or heals the links from `peers` to `host`, so that it can still send to them.
-fn set_deaf(world: &World, host: usize, peers: &[usize], is_deaf: bool) {
+pub(super) fn set_deaf(world: &World, host: usize, peers: &[usize], is_deaf: bool) {
     for peer in peers.iter().filter(|peer| **peer != host) {
         let from = world.hosts[*peer].id;
         if is_deaf {
