@@ -71,7 +71,7 @@ pub(super) fn import(
         let path = directory.path().join(file);
         read_failed_jobs(&path, |mut jobs| {
             jobs.retain(|job| copy.failed_jobs.contains_key(&id(job)) && seen.insert(id(job)));
-            // Release 0.8.0 deletes a queue that has such a job. A retry would run part of its body.
+            // Only release 0.8.0 accepts such a copy. A retry would run part of the body.
             for job in jobs.iter().filter(|job| !job.has_body()) {
                 notice(&format!(
                     "warning: the failed job {} of {} does not move, because history has not kept its body",

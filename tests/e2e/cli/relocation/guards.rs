@@ -137,7 +137,7 @@ fn a_schedule_whose_run_would_wait_for_a_closed_queue_stops_the_move() {
     let shell = two_shards();
     shell.ok("queues create a.mail");
     shell.ok("schedules create nightly --cron @yearly --queue a.mail");
-    shell.ok("queues set a.mail --closed=true --yes");
+    shell.ok("queues set a.mail --closed");
     shell
         .run(&format!("{MOVE} --yes"), "")
         .expect_exit(1, "nightly could lose a run");
