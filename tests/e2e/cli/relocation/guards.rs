@@ -133,6 +133,19 @@ fn a_schedule_that_becomes_due_during_an_interruption_runs_once() {
 }
 
 #[test]
+fn a_schedule_whose_run_would_wait_for_a_closed_queue_stops_the_move() {
+    let shell = two_shards();
+    shell.ok("queues create a.mail");
+    shell.ok("schedules create nightly --cron @yearly --queue a.mail");
+    shell.ok("queues set a.mail --closed");
+    shell
+        .run(&format!("{MOVE} --yes"), "")
+        .expect_exit(1, "nightly could lose a run");
+    shell.ok("schedules pause nightly");
+    shell.relocate();
+}
+
+#[test]
 fn a_paused_tube_is_not_placed_and_moves_with_its_pause() {
     let shell = two_shards();
     let mut worker = Client::for_tube(shell.cluster.address(0), &tube("a.mail")).expect("a client");
@@ -322,10 +335,14 @@ mod release_01071ffd {
     use super::*;
 
     #[test]
-    fn its_interrupted_move_is_finished_with_the_retention() {
+    fn its_interrupted_move_is_finished_with_the_retention_and_whole_failed_jobs() {
         let shell = two_shards();
         shell.ok("queues create a.mail --retention 1h");
         shell.ok("queues send a.mail 1");
+        shell.ok("queues create a.failing --history 1h --history-bytes 64KiB");
+        shell.give_up_on("a.failing", "2");
+        // History keeps only a prefix of a body that exceeds half of its limit.
+        shell.give_up_on("a.failing", &"x".repeat(40_000));
         let mut old = shell.command(&Release::V0_8.binary(), b"");
         old.args(MOVE.split(' ')).arg("--yes");
         let mut command = ChildGuard(old.spawn().expect("it starts"));
@@ -337,6 +354,7 @@ mod release_01071ffd {
         shell.relocate();
         assert_eq!(bodies(&shell, "a.mail"), [1]);
         assert_eq!(shell.get("a.mail")["settings"]["retention_s"], 3_600);
+        assert_eq!(shell.get("a.failing")["failed_jobs"], 1);
         assert_serves(&shell, "a.mail");
     }
 }

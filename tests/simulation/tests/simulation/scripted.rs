@@ -96,3 +96,8 @@ fn a_fault_excuses_only_the_stop_that_it_explains() {
 fn a_drain_that_fails_after_refusing_clients_returns_the_node_to_service() {
     scripted::a_drain_that_fails_after_refusing_clients_returns_the_node_to_service();
 }
+
+#[test]
+fn a_hold_admits_only_imports_through_lag_and_crashes() {
+    scripted::a_hold_admits_only_imports_through_lag_and_crashes();
+}

@@ -34,6 +34,7 @@ pub use self::maintenance::{
     the_level_does_not_rise_while_a_member_is_draining,
 };
 pub use self::stops::a_fault_excuses_only_the_stop_that_it_explains;
+pub use self::moves::a_hold_admits_only_imports_through_lag_and_crashes;
 use super::{
     super::{
         active_fault::Undo, clients::client_context, fault::Fault, host::address, net::Net,
@@ -47,6 +48,7 @@ mod clients;
 mod founders;
 mod maintenance;
 mod stops;
+mod moves;
 
 /// How long a test waits for nodes to become ready or reach another expected state.
 const READY_TIMEOUT_MS: u64 = 60_000;
