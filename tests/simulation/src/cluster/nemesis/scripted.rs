@@ -33,8 +33,8 @@ pub use self::maintenance::{
     old_data_is_served_after_a_lost_member_is_removed,
     the_level_does_not_rise_while_a_member_is_draining,
 };
-pub use self::stops::a_fault_excuses_only_the_stop_that_it_explains;
 pub use self::moves::a_hold_admits_only_imports_through_lag_and_crashes;
+pub use self::stops::a_fault_excuses_only_the_stop_that_it_explains;
 use super::{
     super::{
         active_fault::Undo, clients::client_context, fault::Fault, host::address, net::Net,
@@ -47,8 +47,8 @@ use super::{
 mod clients;
 mod founders;
 mod maintenance;
-mod stops;
 mod moves;
+mod stops;
 
 /// How long a test waits for nodes to become ready or reach another expected state.
 const READY_TIMEOUT_MS: u64 = 60_000;

@@ -94,6 +94,10 @@ pub(super) fn start<P: Environment>(
                         (Action::Release, (410, None))
                     }
                     (Some(429), _) => (Action::Unavailable, (429, Some(("retry-after", "2")))),
+                    // Release 0.8.0 does not take Cloudflare's statuses for an outage.
+                    (Some(521), _) if !P::RUNS_ONLY_THIS_BUILD => {
+                        (Action::Unavailable, (504, None))
+                    }
                     (Some(status), _) => (Action::Unavailable, (status, None)),
                     (None, Action::Fail) => (Action::Fail, (500, None)),
                     (None, Action::Crash) => (Action::Fail, (400, None)),
