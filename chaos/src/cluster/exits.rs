@@ -3,63 +3,18 @@
 //! Every process must keep running until the run sends it a signal that ends it, or injects a fault
 //! that must end it in a certain way.
 
-use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus, time::Duration};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::{Cluster, node_name};
-
-/// The exit code of a node that has found damage in its data directory.
-pub(super) const EXIT_DAMAGED: i32 = 65;
-
-/// The exit code of a node whose write or sync has failed.
-pub(crate) const EXIT_DISK_FAILED: i32 = 74;
-
-/// The exit code of a node that must be restarted to be rebuilt.
-pub(super) const EXIT_REBUILDING: i32 = 75;
-
-/// The exit code of a node whose data directory does not fit its cluster, because it is stale or
-/// belongs to a removed member.
-pub(crate) const EXIT_INCOMPATIBLE: i32 = 76;
+use super::{
+    Cluster,
+    exit_kinds::{Exit, Rejection},
+    node_name,
+};
 
 /// How much of its log the description of an exit includes.
 const LOG_LINES: usize = 20;
-
-/// Why a node exits with [`EXIT_INCOMPATIBLE`]. Only its message tells the guards apart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rejection {
-    Removed,
-    Stale,
-}
-
-impl Rejection {
-    fn phrase(self) -> &'static str {
-        match self {
-            Self::Removed => "was removed from the cluster",
-            Self::Stale => "this data directory is an outdated copy",
-        }
-    }
-}
-
-/// A way in which a process can end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Exit {
-    Code(i32),
-    Signal(Signal),
-    Rejected(Rejection),
-}
-
-impl Exit {
-    fn matches(self, status: ExitStatus, log_tail: &str) -> bool {
-        match self {
-            Self::Code(code) => status.code() == Some(code),
-            Self::Signal(signal) => status.signal() == Some(signal.as_raw()),
-            Self::Rejected(rejection) => {
-                status.code() == Some(EXIT_INCOMPATIBLE) && log_tail.contains(rejection.phrase())
-            }
-        }
-    }
-}
 
 impl Cluster {
     /// Allows the node's current process to exit with `code`, as the reaction to a fault.
@@ -126,6 +81,9 @@ mod tests {
     use trellis_testkit::process::{LaunchConfig, NodeProcess};
 
     use super::*;
+    use crate::cluster::exit_kinds::{
+        EXIT_DAMAGED, EXIT_DISK_FAILED, EXIT_INCOMPATIBLE, EXIT_REBUILDING,
+    };
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 

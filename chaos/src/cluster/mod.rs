@@ -15,6 +15,7 @@
 mod api;
 mod balancer;
 mod clock;
+mod exit_kinds;
 mod exits;
 mod fake_clock;
 mod groups;
@@ -45,7 +46,7 @@ use trellis_testkit::{
     recording::{NodeAddress, Recording},
 };
 
-pub(crate) use exits::{EXIT_DISK_FAILED, EXIT_INCOMPATIBLE, Rejection};
+pub(crate) use exit_kinds::{EXIT_DISK_FAILED, EXIT_INCOMPATIBLE, Rejection};
 pub(crate) use groups::MOVING_TUBE;
 pub(crate) use links::LinkSettings;
 pub(crate) use setup::LoopbackSetup;
@@ -55,7 +56,7 @@ pub(crate) use wait::{poll_until, wait_until};
 
 use crate::result::FaultRecord;
 use balancer::Balancer;
-use exits::Exit;
+use exit_kinds::Exit;
 use fake_clock::FakeClock;
 use links::Links;
 use topology::{BALANCER_HOST, GroupSize, PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET};

@@ -8,7 +8,7 @@ use serde_json::Value;
 use trellis_checker::history::NodeEvent;
 use trellis_testkit::process::NodeProcess;
 
-use super::{Cluster, Exit, exits::EXIT_DAMAGED, wait_until};
+use super::{Cluster, Exit, exit_kinds::EXIT_DAMAGED, wait_until};
 
 impl Cluster {
     /// Kills the node with SIGKILL, waits until its process has exited, and records that in the

@@ -15,7 +15,7 @@ use trellis_checker::history::NodeEvent;
 use trellis_testkit::admin::{self, HttpResponse, http_request};
 
 use super::{
-    Cluster, READY_TIMEOUT, exits::EXIT_REBUILDING, node_name, wait::POLL_INTERVAL, wait_until,
+    Cluster, READY_TIMEOUT, exit_kinds::EXIT_REBUILDING, node_name, wait::POLL_INTERVAL, wait_until,
 };
 
 /// The timeout of a status request. It allows for a busy machine; a dead node refuses the

@@ -7,8 +7,8 @@
 //! jobs. Another voter may fail meanwhile, so the node checks again before it completes the drain.
 //!
 //! The node does not wait if that cannot help: when the cluster has fewer than three voters, all
-//! responding voters are draining too, or this node is not part of a working majority. If the node is
-//! still needed when its time is up, the drain fails, and the node serves clients again.
+//! responding voters are draining too, or this node is not part of a working majority. If the node
+//! is still needed when its time is up, the drain fails, and the node serves clients again.
 
 use std::time::Duration;
 

@@ -53,8 +53,8 @@ pub(super) fn check(remote: &Remote, queue: &TubeName) -> Result<(), Failure> {
     }
 }
 
-/// Imports the failed jobs that earlier runs have not. Call this before the other jobs are imported:
-/// a retry recognizes a job that has been sent again by its higher ID.
+/// Imports the failed jobs that earlier runs have not. Call this before the other jobs are
+/// imported: a retry recognizes a job that has been sent again by its higher ID.
 pub(super) fn import(
     remote: &Remote,
     directory: &mut Directory,

@@ -33,7 +33,8 @@ impl Mark {
         Self(rule)
     }
 
-    /// Returns the rule with which the new shards refuse producers until the import ends (ADR 0054).
+    /// Returns the rule with which the new shards refuse producers until the import ends (ADR
+    /// 0054).
     pub(super) fn hold(pattern: &str) -> Self {
         Self(hold_rule(pattern))
     }

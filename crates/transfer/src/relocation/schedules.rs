@@ -82,8 +82,8 @@ pub(super) fn check_closed(schedule: &Schedule) -> Result<(), Failure> {
     Err(Failure::new(Exit::Failed, reason))
 }
 
-/// Deletes the schedules, and creates them in their queues' new shards. A name can exist in only one
-/// shard, so the directory has the only copy in between.
+/// Deletes the schedules, and creates them in their queues' new shards. A name can exist in only
+/// one shard, so the directory has the only copy in between.
 pub(super) fn relocate(
     remote: &Remote,
     directory: &mut Directory,

@@ -30,8 +30,8 @@ impl Machine {
         self.meta.total_jobs == 0 && self.meta.next_job & limits::JOB_ID_MAX == 1
     }
 
-    /// Returns whether a pending rule would move the tube to another group, although it has jobs, is
-    /// a managed queue or is paused.
+    /// Returns whether a pending rule would move the tube to another group, although it has jobs,
+    /// is a managed queue or is paused.
     ///
     /// A [stranded tube](Self::stranded_tube) that keeps its owner is not reported, so that it does
     /// not prevent other placements.
