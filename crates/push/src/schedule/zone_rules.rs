@@ -88,9 +88,10 @@ impl ZoneRules {
                 let newer = directory.newer.read();
                 newer.as_ref().and_then(|(_, rules)| rules.get(name).ok())
             }
+            // `TimeZone::fixed` would name the offset 0 "UTC", which a schedule would store.
             Source::Offsets(offset_s) => offset_s(name)
-                .and_then(|offset_s| Offset::from_seconds(offset_s).ok())
-                .map(TimeZone::fixed),
+                .and_then(|offset_s| Offset::from_seconds(-offset_s).ok())
+                .and_then(|west| TimeZone::posix(&format!("LOC{west}")).ok()),
         };
         // A system's database may lack old names.
         preferred.or_else(|| TimeZoneDatabase::bundled().get(name).ok())

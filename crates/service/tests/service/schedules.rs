@@ -153,9 +153,8 @@ fn a_new_schedule_gets_neither_the_runs_nor_the_headers_of_a_removed_one() {
     group.call(PauseOutgoing::request((), ())).expect("a pause");
     put_url(&group, OLD_URL).expect("a schedule");
     set_header(&group);
-    group
-        .call(RunSchedule::request(path("s"), ()))
-        .expect("a run");
+    let run = group.call(RunSchedule::request(path("s"), ()));
+    let run = run.expect("a run");
     let remove = || {
         let removed = group.call(DeleteSchedule::request(path("s"), ()));
         removed.expect("a removal");
@@ -171,7 +170,7 @@ fn a_new_schedule_gets_neither_the_runs_nor_the_headers_of_a_removed_one() {
     assert_eq!(webhook(&group), (OLD_URL.to_owned(), 1));
     remove();
 
-    let purge = body(json!({"action": "delete", "all": true}));
+    let purge = body(json!({"action": "delete", "ids": [run.id]}));
     let purge = ActOnMessages::request(name("schedule/s"), purge);
     group.call(purge).expect("no runs");
     let created = put_url(&group, NEW_URL).expect("a schedule");
