@@ -16,7 +16,10 @@ use trellis_push::Annotations;
 use trellis_queue::managed::{Policy, QueueConfig};
 use trellis_types::{JobId, TubeName};
 
-use super::state::{CopyRecord, Directory};
+use super::{
+    failed_jobs::history_size,
+    state::{CopyRecord, Directory},
+};
 use crate::{
     sink::queues::saved_consumer,
     source::{backup_file, file::FileSource},
@@ -30,6 +33,8 @@ pub(super) struct JobCopy {
     pub(super) content: FileSource,
     /// The queue of each unresolved failed job. The jobs themselves stay in the file.
     pub(super) failed_jobs: BTreeMap<JobId, TubeName>,
+    /// The bytes of history that each queue's failed jobs take.
+    pub(super) history_bytes: BTreeMap<TubeName, u64>,
     /// A failed job whose body history has not kept.
     incomplete_job: Option<JobId>,
 }
@@ -70,6 +75,7 @@ impl JobCopy {
             return Err(Failure::new(Exit::Damaged, damage));
         }
         let mut failed_jobs = BTreeMap::new();
+        let mut history_bytes = BTreeMap::<TubeName, u64>::new();
         let mut incomplete_job = None;
         if content.managed.has_failed_jobs() {
             backup_file::read_failed_jobs(&path, |jobs| {
@@ -79,6 +85,7 @@ impl JobCopy {
                         && queues.contains(queue)
                     {
                         failed_jobs.insert(record.job, queue.clone());
+                        *history_bytes.entry(queue.clone()).or_default() += history_size(&job);
                         if !job.has_body() {
                             incomplete_job = Some(record.job);
                         }
@@ -91,6 +98,7 @@ impl JobCopy {
             queues,
             content,
             failed_jobs,
+            history_bytes,
             incomplete_job,
         })
     }

@@ -99,6 +99,13 @@ pub(super) fn import(
     Ok(())
 }
 
+/// Estimates the bytes of history that a job takes once it has been recreated.
+pub(super) fn history_size(job: &FailedJob) -> u64 {
+    /// Its two records, with a key, labels and the short error.
+    const RECORDS_BYTES: usize = 1_024;
+    (RECORDS_BYTES + job.body.len() + failure_report(job).trace.len()) as u64
+}
+
 fn id(job: &FailedJob) -> JobId {
     job.exit.record.job
 }

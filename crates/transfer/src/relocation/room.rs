@@ -8,7 +8,7 @@ use trellis_cli::{
     queues::backlog,
 };
 use trellis_queue::ImportSize;
-use trellis_types::{GroupId, Seconds, TubeName};
+use trellis_types::{GroupId, Seconds, TubeName, limits::JOB_BYTES_MAX_DEFAULT};
 
 use super::{copies::JobCopy, reassignment::Owners};
 use crate::report::with_commas;
@@ -31,12 +31,15 @@ pub(super) enum Fill {
 pub(super) struct Need {
     memory: u64,
     bodies: u64,
+    /// For the unresolved failed jobs.
+    history: u64,
 }
 
 impl AddAssign for Need {
     fn add_assign(&mut self, other: Self) {
         self.memory += other.memory;
         self.bodies += other.bodies;
+        self.history += other.history;
     }
 }
 
@@ -52,6 +55,7 @@ impl Need {
         Self {
             memory: backlog(queue) * size.message_bytes(None, false),
             bodies: queue.bytes,
+            history: 0,
         }
     }
 
@@ -66,14 +70,57 @@ impl Need {
         for copy in copies {
             let managed = &copy.content.managed;
             for (queue, memory) in managed.imported_memory(&copy.queues, &copy.content.jobs) {
-                add(queue, Self { memory, bodies: 0 });
+                add(
+                    queue,
+                    Self {
+                        memory,
+                        ..Self::default()
+                    },
+                );
             }
             for job in &copy.content.jobs {
                 let bodies = managed.stored_bytes(job) as u64;
-                add(&job.tube, Self { memory: 0, bodies });
+                add(
+                    &job.tube,
+                    Self {
+                        bodies,
+                        ..Self::default()
+                    },
+                );
+            }
+            for (queue, &history) in &copy.history_bytes {
+                add(
+                    queue,
+                    Self {
+                        history,
+                        ..Self::default()
+                    },
+                );
             }
         }
         needs
+    }
+
+    /// Estimates how many bytes of failed jobs `group` keeps once it has the other jobs. No shard
+    /// reports its budget for history. That is at least an eighth of the least free space beyond
+    /// the bodies and 1.25 times the threshold, and failed jobs can take seven eighths of it.
+    fn history_room(self, group: &Group) -> Option<u64> {
+        let job_bytes_free = group.job_bytes_free?;
+        let voters = group.members.iter().filter(|member| member.voter);
+        let spare = voters.filter_map(|member| {
+            let disk = member.disk.as_ref()?;
+            // What the limit on bodies leaves out: the threshold, and the shard's own bodies.
+            let taken = disk
+                .total
+                .min(JOB_BYTES_MAX_DEFAULT)
+                .saturating_sub(job_bytes_free);
+            // The new bodies fill the disk, and also count against what remains.
+            Some(
+                disk.free
+                    .saturating_sub(taken + taken / 4 + 2 * self.bodies),
+            )
+        });
+        spare.min().map(|spare| spare / 10)
     }
 
     /// Fails unless `group` is known to have room.
@@ -98,6 +145,20 @@ impl Need {
             own.min(beside_others.unwrap_or(own))
         };
         let free_memory = group.memory.map(|memory| room(memory.allowed, memory.used));
+        // A move that has begun to delete must not leave the other jobs waiting for this.
+        let free_history = match fill {
+            Fill::WithHeadroom { .. } => self.history_room(group),
+            Fill::Completely => None,
+        };
+        if let Some(available) = free_history.filter(|available| *available < self.history) {
+            let reason = format!(
+                "the history of shard {shard} would need room for {} bytes of failed jobs, but has room for only \
+                 about {}: retry or dismiss them, or enlarge the shard's disks",
+                with_commas(self.history),
+                with_commas(available)
+            );
+            return Err(Failure::new(Exit::Failed, reason));
+        }
         for (unit, needed, available) in [
             ("bytes of memory", self.memory, free_memory),
             (
@@ -135,10 +196,36 @@ mod tests {
     use super::*;
 
     #[test]
+    fn failed_jobs_must_fit_into_the_history_of_the_new_shard() {
+        let member = |free: u64| {
+            json!({
+                "name": "a", "id": "1", "address": "a:1", "leader": false, "voter": true,
+                "present": true, "disk": { "free": free, "total": 10_000 },
+            })
+        };
+        let group = json!({
+            "group": 1, "queues": [], "silent": false, "job_bytes_free": 9_000,
+            "members": [member(9_000), member(2_450)],
+        });
+        let group: Group = serde_json::from_value(group).expect("a shard");
+        let need = |history| Need {
+            memory: 0,
+            bodies: 100,
+            history,
+        };
+        let alone = Fill::WithHeadroom { other_moves: 0 };
+        assert!(need(100).check(&group, alone).is_ok());
+        let refusal = need(101).check(&group, alone).expect_err("no room");
+        assert!(refusal.message.contains("101 bytes of failed jobs"));
+        assert!(need(101).check(&group, Fill::Completely).is_ok());
+    }
+
+    #[test]
     fn a_move_leaves_a_fifth_of_the_new_shard_free_until_it_has_deleted_jobs() {
         let need = Need {
             memory: 700,
             bodies: 400,
+            history: 0,
         };
         let alone = Fill::WithHeadroom { other_moves: 0 };
         let second = Fill::WithHeadroom { other_moves: 1 };

@@ -14,7 +14,7 @@ use trellis_cli::{
     exit::{Exit, Failure},
     output::{align_columns, notice, print},
 };
-use trellis_types::{JobId, Seconds, TubeName};
+use trellis_types::{JobId, Seconds, TubeName, shell_word};
 
 use super::{
     copies::{JobCopy, SavedQueue, saved_queues},
@@ -293,6 +293,21 @@ fn check_arrival(
                 "the copy has {}, but the new shard has acknowledged {imported} and counts {received}. If the queue \
                  was deleted meanwhile, restore it from the copy with `trellis import --backup`",
                 job_count_text(copied)
+            );
+            return Err(Failure::new(Exit::Failed, reason).into());
+        }
+        // The queue is new, so this counts no failed job that expired before the move.
+        let dropped = stats.queue.expired_failed_jobs;
+        if dropped > 0
+            && copies
+                .iter()
+                .any(|copy| copy.history_bytes.contains_key(name))
+        {
+            let reason = format!(
+                "the history of the new shard has dropped {dropped} of its failed jobs, which only the copy still \
+                 has. The queue is in service. To finish the move without them, first run `trellis queues dismiss \
+                 {} --expired`",
+                shell_word(name)
             );
             return Err(Failure::new(Exit::Failed, reason).into());
         }

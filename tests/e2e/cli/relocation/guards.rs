@@ -255,6 +255,28 @@ fn a_tenant_that_would_crowd_its_new_shard_is_not_deleted() {
 }
 
 #[test]
+fn a_move_fails_if_the_new_shard_has_dropped_failed_jobs() {
+    let shell = two_shards();
+    shell.ok("queues create a.mail --history 1h");
+    shell.give_up_on("a.mail", "1");
+    shell.kill_move_at("importing");
+    // Without history, failed jobs expire as they do for lack of disk space.
+    for history_s in [Value::Null, json!(3_600)] {
+        let change = json!({ "history_s": history_s });
+        shell.api().expect_ok("PATCH", "/queues/a.mail", change);
+    }
+    shell
+        .run(&format!("{MOVE} --yes"), "")
+        .expect_exit(1, "has dropped 1 of its failed jobs");
+    let dismiss = "/queues/a.mail/failed-jobs/dismiss";
+    shell
+        .api()
+        .expect_ok("POST", dismiss, json!({ "expired": true }));
+    shell.relocate();
+    assert_serves(&shell, "a.mail");
+}
+
+#[test]
 fn the_copy_has_only_the_tenant_and_counts_as_no_backup() {
     let shell = two_shards();
     shell.ok("tubes put a.mail 1");
