@@ -32,6 +32,19 @@ use crate::source::backup_file::read_failed_jobs;
 
 /// Fails if history lacks the body of one of the queue's failed jobs.
 pub(super) fn check(remote: &Remote, queue: &TubeName) -> Result<(), Failure> {
+    match find_unresolved(remote, queue, |_, has_body| !has_body)? {
+        Some(id) => Err(without_body(queue, &id)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the first unresolved failed job for which `is_wanted` is true. That is given the job's
+/// ID, and whether history has kept its body.
+pub(super) fn find_unresolved(
+    remote: &Remote,
+    queue: &TubeName,
+    is_wanted: impl Fn(&str, bool) -> bool,
+) -> Result<Option<String>, Failure> {
     let mut query = SearchQuery {
         only_finished: true,
         only_failed: true,
@@ -40,14 +53,18 @@ pub(super) fn check(remote: &Remote, queue: &TubeName) -> Result<(), Failure> {
     };
     loop {
         let request = SearchMessages::request(queue.clone(), ()).with_query(query.clone());
-        let page = remote.call(&request)?.parse()?;
+        let page = match remote.call(&request) {
+            Err(error) if error.has_code(Code::QueueNotFound) => return Ok(None),
+            response => response?.parse()?,
+        };
         for message in &page.messages {
-            if message.finished.as_ref().is_some_and(|exit| !exit.has_body) {
-                return Err(without_body(queue, &message.id));
+            let has_body = message.finished.as_ref().is_none_or(|exit| exit.has_body);
+            if is_wanted(&message.id, has_body) {
+                return Ok(Some(message.id.clone()));
             }
         }
         if page.next.is_none() {
-            return Ok(());
+            return Ok(None);
         }
         query.list.cursor = page.next;
     }

@@ -27,6 +27,7 @@ use trellis_types::{GroupId, JobId, TubeName, limits::BULK_MESSAGES_MAX};
 
 use super::{
     copies::{JobCopy, count_failed_jobs},
+    failed_jobs::find_unresolved,
     mark::{self, Mark},
     originals::retention_change,
     plan::job_total,
@@ -104,7 +105,9 @@ impl Source<'_> {
                 .filter(|(name, _)| tubes.contains_key(name))
                 .collect();
         }
-        let blocking = self.blocking_tubes(&tubes);
+        let blocking = self
+            .blocking_tubes(&tubes)
+            .chain(self.with_late_failures(&tubes)?);
         let shards: BTreeSet<_> = blocking
             .filter_map(|name| Some(owners.route(name)?.from))
             .collect();
@@ -153,7 +156,9 @@ impl Source<'_> {
         }
         self.directory.save()?;
         self.delete_copied_jobs()?;
-        if let Some(name) = self.blocking_tubes(&self.moving_tubes(owners)?).next() {
+        let current = self.moving_tubes(owners)?;
+        let late = self.with_late_failures(&current)?;
+        if let Some(name) = self.blocking_tubes(&current).chain(late).next() {
             return Ok(Err(format!("{name} has changed since the copy")));
         }
         self.place(owners)
@@ -196,6 +201,22 @@ impl Source<'_> {
                     || lacks_failed_jobs(&failed_jobs, name, tube)
             })
             .map(|(name, _)| name)
+    }
+
+    /// Returns the queues with a failed job that their copies lack. A count misses a late report if
+    /// another job has been resolved meanwhile.
+    fn with_late_failures<'t>(&self, tubes: &'t Tubes) -> Result<Vec<&'t TubeName>, Failure> {
+        let jobs = self.copies.iter().flat_map(|copy| copy.failed_jobs.keys());
+        let copied: BTreeSet<String> = jobs.map(|job| message_id(*job)).collect();
+        let mut names = Vec::new();
+        for (name, tube) in tubes {
+            if tube.failed_jobs > 0
+                && find_unresolved(self.remote, name, |id, _| !copied.contains(id))?.is_some()
+            {
+                names.push(name);
+            }
+        }
+        Ok(names)
     }
 
     /// Pauses the queues, waits until nothing is in flight, and then closes them. They stay open
@@ -424,7 +445,9 @@ impl Source<'_> {
     /// keeps further jobs out of the old shard.
     fn delete_empty_queues(&self, owners: &Owners) -> Result<(), Failure> {
         let mut tubes = self.moving_tubes(owners)?;
-        if self.blocking_tubes(&tubes).next().is_some() {
+        if self.blocking_tubes(&tubes).next().is_some()
+            || !self.with_late_failures(&tubes)?.is_empty()
+        {
             return Ok(());
         }
         // The placement may just have ended. A queue that is not paused is then a worker's

@@ -277,6 +277,41 @@ fn a_move_fails_if_the_new_shard_has_dropped_failed_jobs() {
 }
 
 #[test]
+fn a_dismissal_does_not_hide_a_failure_that_is_reported_after_the_copy() {
+    let shell = two_shards();
+    shell.ok("queues create a.mail --history 1h");
+    shell.give_up_on("a.mail", "1");
+    let post = |action: &str, body: Value| {
+        let path = format!("/queues/a.mail/{action}");
+        shell.api().expect_ok("POST", &path, body)
+    };
+    shell.ok("queues send a.mail 2");
+    let late = post("pull", json!({}))["messages"][0].clone();
+    shell.ok("queues send a.mail 3");
+    let command = shell.spawn(&format!("{MOVE} --yes"));
+    wait_for_pause(&shell, "a.mail");
+    // The move cannot delete a queue that is in use.
+    shell.ok("queues create blocker --dead-letter-queue a.mail");
+    shell.ok(&format!("queues ack a.mail {}", text(&late["lease_id"])));
+    wait_until("the deletion of the copied job", || {
+        let queue = shell.get("a.mail");
+        (queue["ready"] == 0).then_some(()).ok_or(queue)
+    });
+    drop(command);
+    post("failed-jobs/dismiss", json!({ "all": true }));
+    let report = format!("messages/{}/report", text(&late["id"]));
+    post(&report, json!({ "error": "late" }));
+    shell.ok("queues delete blocker --yes");
+    // Placements run one at a time, so this waits until that of the killed move is rolled back.
+    shell.ok("tubes place blocker --group 1");
+
+    shell.relocate();
+    let found = shell.get("a.mail/search?state=failed&unresolved=true");
+    let failed = found["messages"].as_array().expect("messages");
+    assert!(failed.iter().any(|job| job["body"] == 2), "{found}");
+}
+
+#[test]
 fn the_copy_has_only_the_tenant_and_counts_as_no_backup() {
     let shell = two_shards();
     shell.ok("tubes put a.mail 1");
