@@ -51,9 +51,14 @@ pub struct DrainLimits {
 impl ClusterHandle {
     /// Starts a graceful drain in the background, unless one is running or complete. The status
     /// shows its steps, of which the last is [`DRAINED`] or starts with [`DRAIN_FAILED`].
-    pub fn start_drain(&self, limits: DrainLimits) {
-        if !self.0.drain_progress.lock().try_start() {
-            return;
+    ///
+    /// If a drain is already running, it keeps its limits, and this returns its limit for jobs.
+    pub fn start_drain(&self, limits: DrainLimits) -> Option<Duration> {
+        {
+            let mut progress = self.0.drain_progress.lock();
+            if !progress.try_start(limits.jobs) {
+                return (progress.step.as_deref() != Some(DRAINED)).then_some(progress.job_limit);
+            }
         }
         self.0.draining.send_replace(true);
         let handle = self.clone();
@@ -63,6 +68,7 @@ impl ClusterHandle {
                 Err(reason) => handle.cancel_drain(&reason),
             }
         });
+        None
     }
 
     /// Waits until the cluster no longer needs this node and its clients have finished their jobs.
@@ -118,15 +124,15 @@ impl ClusterHandle {
     /// Drains the node as `SIGTERM` does, unless a graceful drain has started. Returns whether the
     /// drain is complete, after waiting up to [`DRAIN_WAIT`] for that.
     pub(crate) async fn drain_for_removal(&self) -> bool {
-        if self.0.drain_progress.lock().try_start() {
+        let data_plane = self.0.data_plane.get();
+        let limit = data_plane.map_or(Duration::ZERO, |data_plane| data_plane.drain_timeout());
+        if self.0.drain_progress.lock().try_start(limit) {
             info!("the leader is about to remove this node");
             self.0.drain_progress.lock().is_needed = false;
             self.set_drain_step(DISCONNECTING.to_owned());
             let handle = self.clone();
             tokio::spawn(async move {
-                let data_plane = handle.0.data_plane.get();
-                let limit = data_plane.map(|data_plane| data_plane.drain_timeout());
-                handle.finish_work(limit.unwrap_or_default()).await;
+                handle.finish_work(limit).await;
                 handle.complete_drain().await;
             });
         }

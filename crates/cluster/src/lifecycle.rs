@@ -1,6 +1,6 @@
 //! How far a node's startup, drain and transfer of leadership have progressed.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -33,15 +33,18 @@ pub(crate) struct DrainProgress {
     /// Whether the node has been told to stop or to drain at once. A graceful drain that fails then
     /// does not return it to service.
     pub(crate) is_irrevocable: bool,
+    /// How long the drain that has started waits for running jobs.
+    pub(crate) job_limit: Duration,
 }
 
 impl DrainProgress {
     /// Marks the drain as started. Returns `false` if it had already started.
-    pub(crate) fn try_start(&mut self) -> bool {
+    pub(crate) fn try_start(&mut self, job_limit: Duration) -> bool {
         let first = !std::mem::replace(&mut self.is_started, true);
         if first {
             self.step = Some("begins".to_owned());
             self.is_needed = true;
+            self.job_limit = job_limit;
         }
         first
     }

@@ -77,3 +77,17 @@ fn a_drain_that_times_out_while_the_node_is_needed_fails_and_can_be_repeated() {
     nodes.admin(0, &["drain"]);
     assert_eq!(nodes.status(0)["drain"], "drained");
 }
+
+#[test]
+fn a_plain_drain_does_not_join_one_that_limits_the_wait_for_jobs() {
+    let (mut nodes, _first) = waiting_cluster();
+    let output = nodes.admin_command(0, &["drain"]).output();
+    let output = output.expect("it runs");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(error.contains("for only 600 s"), "{error}");
+
+    nodes.start_node(2);
+    wait_for_step(&nodes, 0, "drained");
+    nodes.admin(0, &["drain"]);
+}

@@ -209,8 +209,18 @@ pub(crate) async fn drain(
                 limit
             },
         };
+        let finish_jobs = query.finish_jobs;
         return run_change(&state, |cluster| async move {
-            cluster.start_drain(limits);
+            if let Some(running) = cluster.start_drain(limits)
+                && finish_jobs
+                && running < limits.jobs
+            {
+                return Err(AdminError::permanent(format!(
+                    "another drain is running, which waits for jobs for only {} s, so a job may run again; \
+                     to wait for that drain anyway, run `trellis drain --wait`",
+                    running.as_secs()
+                )));
+            }
             Ok("the node is draining; `drain` in `trellis status` shows the progress".to_owned())
         })
         .await;
