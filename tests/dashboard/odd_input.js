@@ -67,6 +67,28 @@ function oddInputTests(browserTest, nodes, beanstalkd) {
     );
   });
 
+  browserTest('removing a schedule keeps a shared queue, and accepts one that is gone', async (page) => {
+    const at = '2099-01-01T09:00:30Z';
+    const common = { at, priority: 1, missed: 'once', paused: false, next: [at], body: 1 };
+    const schedules = ['o-shared', 'o-gone'].map((name) => ({ ...common, name, queue: `schedule/${name}` }));
+    const queue = { ready: 0, delayed: 1, in_flight: 0, buried: 0 };
+    await page.route('**/v1/schedules?*', (route) => route.fulfill({ json: { schedules } }));
+    await page.route('**/v1/schedules/o-*', (route) => route.fulfill({ json: {} }));
+    await page.route(/schedule%2Fo-\w+$/, (route) => route.fulfill({ json: queue }));
+    await page.route(/o-shared\/schedules$/, (route) => route.fulfill({ json: { count: 1, names: ['other'] } }));
+    await page.goto(`${nodes[0]}/#/schedules`);
+    for (const [name, result] of [
+      ['o-shared', ', but not its runs: another schedule sends to their queue'],
+      ['o-gone', ''],
+    ]) {
+      await button(page, `Remove… ${name}`).click();
+      const dialog = page.getByRole('dialog', { name: `Remove ${name}` });
+      await dialog.getByLabel('Also delete these runs').check();
+      await dialog.getByRole('button', { name: 'Remove', exact: true }).click();
+      await page.getByText(`Removed ${name}${result}`, { exact: true }).waitFor();
+    }
+  });
+
   browserTest('editing a schedule keeps its exact body and time', async (page) => {
     const at = '2099-01-01T09:00:30Z';
     const deep = '['.repeat(18_000) + ']'.repeat(18_000);

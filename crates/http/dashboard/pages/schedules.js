@@ -144,6 +144,23 @@ function First() {
   </section>`;
 }
 
+/**
+ * Deletes the queue of a schedule that has been removed. If the runs remain, returns the end of a sentence that says why.
+ * @param {string} path
+ */
+async function deleteRuns(path) {
+  try {
+    const { count } = await request('GET', `${path}/schedules`);
+    if (count > 0) return ', but not its runs: another schedule sends to their queue';
+    await dropAll(path);
+    return '';
+  } catch (error) {
+    const { code, title, detail } = problemOf(error);
+    // The cluster deletes the queue once the last run has finished.
+    return code === 'queue_not_found' ? '' : `, but not its runs. ${title}. ${detail}`;
+  }
+}
+
 /** @param {{schedule: Schedule, close: () => void}} props */
 function Remove({ schedule: { name, queue }, close }) {
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
@@ -162,8 +179,7 @@ function Remove({ schedule: { name, queue }, close }) {
     event.preventDefault();
     try {
       await request('DELETE', at`/schedules/${name}`);
-      if (hasRuns && deletesRuns) await dropAll(path);
-      notify(`Removed ${name}`);
+      notify(`Removed ${name}${hasRuns && deletesRuns ? await deleteRuns(path) : ''}`);
       close();
     } catch (error) {
       setProblem(problemOf(error));
