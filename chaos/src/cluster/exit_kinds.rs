@@ -5,7 +5,7 @@ use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
 use rustix::process::Signal;
 
 /// The exit code of a node that has found damage in its data directory.
-pub(super) const EXIT_DAMAGED: i32 = 65;
+pub(crate) const EXIT_DAMAGED: i32 = 65;
 
 /// The exit code of a node whose write or sync has failed.
 pub(crate) const EXIT_DISK_FAILED: i32 = 74;

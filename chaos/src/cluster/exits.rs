@@ -3,7 +3,11 @@
 //! Every process must keep running until the run sends it a signal that ends it, or injects a fault
 //! that must end it in a certain way.
 
-use std::time::Duration;
+use std::{
+    ops::{Deref, DerefMut},
+    sync::mpsc::Sender,
+    time::Duration,
+};
 
 use rustix::process::Signal;
 
@@ -69,6 +73,36 @@ impl Cluster {
                 "{} exited unasked ({status}); its log ends with:\n{log_tail}",
                 node_name(node)
             ));
+        }
+    }
+}
+
+/// A cluster that reports its unexpected exits when it is dropped, so that a script which fails
+/// early reports them too.
+pub(crate) struct WatchedCluster {
+    pub(crate) cluster: Cluster,
+    pub(crate) exits: Sender<String>,
+}
+
+impl Deref for WatchedCluster {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
+}
+
+impl DerefMut for WatchedCluster {
+    fn deref_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+}
+
+impl Drop for WatchedCluster {
+    fn drop(&mut self) {
+        for exit in self.cluster.unexpected_exits() {
+            // The receiver outlives the script.
+            let _ = self.exits.send(exit.clone());
         }
     }
 }
@@ -162,6 +196,18 @@ mod tests {
             cluster.wait_for_exit(0, TIMEOUT).unwrap();
             assert_eq!(cluster.unexpected_exits().len(), expected, "{code}");
         }
+    }
+
+    #[test]
+    fn a_watched_cluster_reports_its_exits_when_it_is_dropped() {
+        let (exits, reported) = std::sync::mpsc::channel();
+        let mut cluster = WatchedCluster {
+            cluster: started("exit 70"),
+            exits,
+        };
+        cluster.wait_for_exit(0, TIMEOUT).unwrap();
+        drop(cluster);
+        assert!(reported.try_recv().unwrap().contains("exited unasked"));
     }
 
     #[test]

@@ -46,7 +46,8 @@ use trellis_testkit::{
     recording::{NodeAddress, Recording},
 };
 
-pub(crate) use exit_kinds::{EXIT_DISK_FAILED, EXIT_INCOMPATIBLE, Rejection};
+pub(crate) use exit_kinds::{EXIT_DAMAGED, EXIT_DISK_FAILED, EXIT_INCOMPATIBLE, Rejection};
+pub(crate) use exits::WatchedCluster;
 pub(crate) use groups::MOVING_TUBE;
 pub(crate) use links::LinkSettings;
 pub(crate) use setup::LoopbackSetup;

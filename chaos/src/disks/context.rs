@@ -1,10 +1,10 @@
 //! The inputs of a running disk scenario.
 
-use std::fmt::Display;
+use std::{fmt::Display, sync::mpsc::Sender};
 
 use anyhow::Result;
 
-use crate::cluster::{Cluster, LoopbackSetup, Programs};
+use crate::cluster::{Cluster, LoopbackSetup, Programs, WatchedCluster};
 
 /// The settings that apply to all disk scenarios of one invocation.
 #[derive(Clone, Debug)]
@@ -25,16 +25,21 @@ pub(super) struct ScenarioContext<'a> {
     pub(super) name: &'static str,
     pub(super) seed: u64,
     pub(super) settings: &'a DiskSettings,
+    /// Receives the exits that the scenario has not caused.
+    pub(super) exits: Sender<String>,
 }
 
 impl ScenarioContext<'_> {
     /// Launches three nodes with the default settings, each on its own faulty disk.
-    pub(super) fn launch(&self) -> Result<Cluster> {
+    pub(super) fn launch(&self) -> Result<WatchedCluster> {
         self.launch_with(&LoopbackSetup::default())
     }
 
-    pub(super) fn launch_with(&self, setup: &LoopbackSetup) -> Result<Cluster> {
-        Cluster::launch_on_loopback(&self.settings.programs, setup)
+    pub(super) fn launch_with(&self, setup: &LoopbackSetup) -> Result<WatchedCluster> {
+        Ok(WatchedCluster {
+            cluster: Cluster::launch_on_loopback(&self.settings.programs, setup)?,
+            exits: self.exits.clone(),
+        })
     }
 
     pub(super) fn log(&self, message: impl Display) {

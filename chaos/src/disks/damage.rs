@@ -21,7 +21,7 @@ use super::{
     outcome::{Outcome, Violation},
 };
 use crate::{
-    cluster::{Cluster, poll_until, wait_until},
+    cluster::{Cluster, EXIT_DAMAGED, EXIT_DISK_FAILED, EXIT_INCOMPATIBLE, poll_until, wait_until},
     result::FaultRecord,
 };
 
@@ -146,10 +146,15 @@ fn run_case(context: &ScenarioContext, kind: &FileKind, damage: Damage) -> Resul
 
     cluster.start(lagging)?;
     cluster.start(damaged)?;
+    for code in [EXIT_DAMAGED, EXIT_DISK_FAILED, EXIT_INCOMPATIBLE] {
+        cluster.allow_exit(damaged, code);
+    }
     poll_until("the damaged node to serve or stop", TIMEOUT, || {
         Ok(cluster.has_exited(damaged) || cluster.is_serving(lagging))
     })?;
     cluster.start(intact)?;
+    // Whether the damage excuses this exit is decided below.
+    cluster.allow_exit(intact, EXIT_DAMAGED);
     poll_until("all acknowledged jobs", TIMEOUT, || {
         Ok(cluster.has_exited(intact) || has_all_jobs(&cluster, lagging, &jobs))
     })

@@ -181,6 +181,7 @@ pub(super) fn no_space(context: &ScenarioContext) -> Result<Outcome> {
         } else {
             (leader + 1) % INITIAL_MEMBERS
         };
+        cluster.allow_exit(node, EXIT_DISK_FAILED);
         for operation in ["write", "create"] {
             let rule = format!("on {operation} fail ENOSPC path={subdir}/*");
             cluster.disk(node)?.send(&rule)?;

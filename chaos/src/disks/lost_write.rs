@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use trellis_checker::history::NodeEvent;
 
 use super::{context::ScenarioContext, outcome::Outcome, workload::Workload};
-use crate::cluster::{INITIAL_MEMBERS, poll_until};
+use crate::cluster::{EXIT_DAMAGED, INITIAL_MEMBERS, Rejection, poll_until};
 
 /// How long it may take for the rule to trigger, or for a node to exit.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,6 +48,8 @@ pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
         workload.record_node_event(node, NodeEvent::Killed);
         cluster.disk(node)?.send("off all")?;
         cluster.start(node)?;
+        cluster.allow_exit(node, EXIT_DAMAGED);
+        cluster.allow_rejection(node, Rejection::Stale);
         match cluster.wait_until_serving(&[node]) {
             Ok(_) => successful_starts += 1,
             Err(error) => {

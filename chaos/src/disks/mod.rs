@@ -22,6 +22,7 @@ mod workload;
 
 use std::{
     process::Command,
+    sync::mpsc,
     time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -154,10 +155,12 @@ impl DiskScenario {
     pub fn run(&self, seed: u64, settings: &DiskSettings) -> Result<RunResult> {
         let start = Instant::now();
         let started_at = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+        let (exits, reported_exits) = mpsc::channel();
         let outcome = (self.script)(&ScenarioContext {
             name: self.name,
             seed,
             settings,
+            exits,
         });
         let version = Command::new(&settings.programs.server)
             .arg("--version")
@@ -177,9 +180,12 @@ impl DiskScenario {
             outcome
         });
         result.measurements = outcome.measurements;
-        result.reasons = outcome.failures;
+        // An exit comes first among the reasons, because it explains the others.
+        result.reasons = reported_exits.try_iter().collect();
+        let has_violation = outcome.has_violation || !result.reasons.is_empty();
+        result.reasons.extend(outcome.failures);
         result.faults = outcome.faults;
-        if outcome.has_violation {
+        if has_violation {
             result.verdict = RunVerdict::Failed;
         }
         if let Some(checked) = outcome.checked_history {

@@ -31,6 +31,7 @@ pub(super) fn inject_and_wait_for_exit(
     rule: &str,
 ) -> Result<NodeExit> {
     let hits_before = cluster.disk(node)?.rule_hits()?;
+    cluster.allow_exit(node, EXIT_DISK_FAILED);
     cluster.disk(node)?.send(rule)?;
     let triggered = poll_until("the rule to trigger", EXIT_TIMEOUT, || {
         Ok(cluster.disk(node)?.rule_hits()? > hits_before)

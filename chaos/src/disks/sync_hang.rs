@@ -8,7 +8,7 @@ use trellis_checker::history::NodeEvent;
 use super::{
     context::ScenarioContext, outcome::Outcome, sync_error::heal_and_restart, workload::Workload,
 };
-use crate::cluster::{INITIAL_MEMBERS, poll_until};
+use crate::cluster::{EXIT_DISK_FAILED, INITIAL_MEMBERS, poll_until};
 
 /// How long each sync hangs.
 const HANG_SECONDS: u64 = 30;
@@ -33,6 +33,7 @@ pub(super) fn leader_sync_hangs(context: &ScenarioContext) -> Result<Outcome> {
     let others: Vec<usize> = (0..INITIAL_MEMBERS)
         .filter(|node| *node != leader)
         .collect();
+    cluster.allow_exit(leader, EXIT_DISK_FAILED);
     let start = Instant::now();
     cluster
         .disk(leader)?
