@@ -81,6 +81,11 @@ fn a_backup_of_one_shard_says_so_wherever_it_is_used() {
     ] {
         assert_eq!(shell.ok(line).err, "", "{line}");
     }
+
+    std::fs::write(shell.path("backups/group-0/cut.trellis"), "").expect("a file");
+    let listed = shell.run("backup list backups --verify", "");
+    let listed = listed.expect_exit(65, "the newest valid backups are ");
+    assert!(listed.err.contains(", backups/group-1/"), "{listed:?}");
 }
 
 #[test]

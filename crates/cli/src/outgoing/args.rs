@@ -114,7 +114,7 @@ pub enum SchedulesCommand {
     ///
     /// Messages that it has already sent are kept. If it has a URL, the command offers to delete
     /// the runs that are still being tried or are buried. --yes deletes them. Without --yes or a
-    /// terminal, they are kept.
+    /// terminal, it does not ask, and keeps them.
     #[command(aliases = ["rm", "delete"])]
     Remove {
         /// Schedule name.

@@ -116,7 +116,7 @@ pub(super) async fn route_change(
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
                 return Ok(change_reply(Err(AdminError::permanent(format!(
                     "shard 0 at {address} does not accept this shard; after a restore or recovery, send `trellis group \
-                     replace` to a node of shard 0"
+                     replace` to a node of shard 0, unless it is only a test"
                 )))));
             }
             Ok(Err(_)) => {}

@@ -145,7 +145,7 @@ async fn check_node(
             return Err(Some(CheckFailure {
                 reason: format!(
                     "the cluster at {address} does not accept this one as shard {home}; after a restore or recovery, \
-                     run `trellis group replace`"
+                     run `trellis group replace`, unless it is only a test"
                 ),
                 is_other_copy: false,
             }));

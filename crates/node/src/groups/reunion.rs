@@ -97,7 +97,7 @@ pub(super) fn introduction(entry: &GroupEntry, to: GroupId) -> String {
     let address = entry.addresses.first().map_or("HOST:PORT", String::as_str);
     format!(
         "shard {to} does not know the current shard {number} yet: send `trellis group replace {number} {address}` \
-         to a node of shard {to}"
+         to a node of shard {to}, unless this restore is only a test"
     )
 }
 

@@ -2,6 +2,7 @@
 
 use std::{
     cmp::Reverse,
+    collections::BTreeMap,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
@@ -268,18 +269,26 @@ pub(crate) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), 
 /// Fails unless there are backups, and all are valid.
 fn check_all_valid(backups: &[ListedBackup], directory: &Path) -> Result<(), Failure> {
     let valid: Vec<_> = backups.iter().filter_map(ListedBackup::usable).collect();
-    let Some(newest) = valid.first() else {
+    if valid.is_empty() {
         return Err(no_valid_backup(directory));
-    };
+    }
     if valid.len() == backups.len() {
         return Ok(());
     }
+    let mut newest = BTreeMap::new();
+    for backup in &valid {
+        newest.entry(backup.group()).or_insert(backup.file.as_str());
+    }
+    let files: Vec<_> = newest.into_values().collect();
+    let advice = match files[..] {
+        [file] => format!("the newest valid backup is {file}"),
+        _ => format!("the newest valid backups are {}", files.join(", ")),
+    };
     let message = format!(
-        "{} of the {} backups in {} cannot be restored; the newest valid backup is {}",
+        "{} of the {} backups in {} cannot be restored; {advice}",
         backups.len() - valid.len(),
         backups.len(),
         directory.display(),
-        newest.file
     );
     Err(Failure::new(Exit::Damaged, message))
 }

@@ -135,7 +135,7 @@ fn restore_file(
     ));
     if let Some(group) = restored.group {
         print(&format!(
-            "this is shard {group}: once it serves, reconnect it to the other shards with `trellis group replace`\n"
+            "this is shard {group}: once it serves, reconnect it to the other shards with `trellis group replace`, unless this is only a test\n"
         ));
     }
     Ok(())
