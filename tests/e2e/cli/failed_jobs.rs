@@ -33,7 +33,7 @@ fn every_view_shows_failed_jobs_or_points_to_them() {
         for (command, text) in [
             ("queues failed", "order: 2\n"),
             ("queues failed --name Pay", "order: 2\n"),
-            ("queues failed --name pay", r"--name 'App\Pay'"),
+            ("queues failed --name pay", r#"--name "App\\Pay""#),
             ("tubes jobs --state failed", "declined"),
             ("tubes peek --state failed", "\n  the middle"),
             ("queues causes --state failed", r"2 of App\Pay"),

@@ -57,7 +57,7 @@ fn siblings_accept_the_same_jobs_patterns_and_addresses() {
     shell
         .run(&format!("queues purge mail {}", uuid(0)), "")
         .expect_exit(1, "several jobs");
-    shell.prints("queues purge mail --name Pay --yes", r"--name 'App\Pay'");
+    shell.prints("queues purge mail --name Pay --yes", r#"--name "App\\Pay""#);
     assert_eq!(shell.get("mail")["ready"], 2);
 
     let list = shell

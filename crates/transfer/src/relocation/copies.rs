@@ -17,7 +17,7 @@ use trellis_queue::managed::{Policy, QueueConfig};
 use trellis_types::{JobId, TubeName};
 
 use super::{
-    failed_jobs::history_size,
+    failure_report::history_size,
     state::{CopyRecord, Directory},
 };
 use crate::{

@@ -12,7 +12,6 @@ use trellis_api::{
     bulk::{Action, Verb},
     history::SearchQuery,
     import::{IMPORTED_BYTES_MAX, ImportedMessage, ImportedMessages},
-    names::FailureReport,
     routes::{ActOnMessages, ImportMessages, ReportFailure, SearchMessages},
 };
 use trellis_cli::{
@@ -25,6 +24,7 @@ use trellis_types::{JobId, TubeName, limits::IMPORT_JOBS_IN_FLIGHT_MAX};
 
 use super::{
     copies::{JobCopy, without_body},
+    failure_report::failure_report,
     remote::{Remote, change_each},
     state::Directory,
 };
@@ -114,13 +114,6 @@ pub(super) fn import(
         })?;
     }
     Ok(())
-}
-
-/// Estimates the bytes of history that a job takes once it has been recreated.
-pub(super) fn history_size(job: &FailedJob) -> u64 {
-    /// Its two records, with a key, labels and the short error.
-    const RECORDS_BYTES: usize = 1_024;
-    (RECORDS_BYTES + job.body.len() + failure_report(job).trace.len()) as u64
 }
 
 fn id(job: &FailedJob) -> JobId {
@@ -230,20 +223,4 @@ fn to_message(job: &FailedJob) -> Result<ImportedMessage, Failure> {
         died: None,
         sqs: (!trailer.is_empty()).then(|| SqsMetadata::from_trailer(trailer)),
     })
-}
-
-/// Keeps the short error exactly, because it determines the job's cause.
-fn failure_report(job: &FailedJob) -> FailureReport {
-    let records = job.report.iter().chain([&job.exit]);
-    let mut attempts = records.filter_map(|stored| stored.record.attempt.as_ref());
-    let attempt = attempts.find(|attempt| !attempt.error.is_empty());
-    let error = attempt.map_or("", |attempt| attempt.error.as_str());
-    let full_error = attempt.map_or("", |attempt| attempt.full_error.as_str());
-    let trace = full_error.strip_prefix(&format!("{error}\n"));
-    FailureReport {
-        error: error.to_owned(),
-        trace: trace.unwrap_or(full_error).to_owned(),
-        will_retry: false,
-        attempt: None,
-    }
 }

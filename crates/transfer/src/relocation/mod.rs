@@ -16,6 +16,7 @@ mod args;
 mod copies;
 mod estimate;
 mod failed_jobs;
+mod failure_report;
 mod mark;
 mod originals;
 mod plan;
