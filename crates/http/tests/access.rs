@@ -101,9 +101,13 @@ const PUBLIC_ROUTES: [&str; 8] = [
     "GET /v1/members",
 ];
 
-const ADMIN_ROUTES: [&str; 8] = [
+const ADMIN_ROUTES: [&str; 12] = [
     "POST /v1/members",
     "DELETE /v1/members/trellis-1",
+    "POST /v1/groups",
+    "PUT /v1/groups/1",
+    "DELETE /v1/groups/1",
+    "POST /v1/routing",
     "POST /v1/transfer-leader",
     "POST /v1/upgrade/finish",
     "POST /v1/drain",
@@ -129,6 +133,8 @@ fn each_route_requires_its_permission() {
     let (_one, nobody) = start(TokenPolicy::Nobody, None);
     let (_two, remote) = start(TokenPolicy::Remote, with_file());
     let (_three, all) = start(TokenPolicy::All, with_file());
+    let listener = [127, 0, 0, 1].into();
+    let (_four, default) = start(TokenPolicy::OtherMachines { listener }, with_file());
 
     // `expected` is the status with which a change is refused, or 0 if it is allowed.
     for (address, headers, expected) in [
@@ -141,6 +147,9 @@ fn each_route_requires_its_permission() {
         (remote, proxied.clone() + &backup, 403),
         (remote, proxied.clone() + &queues, 403),
         (remote, proxied.clone() + &admin, 0),
+        (default, String::new(), 0),
+        (default, proxied.clone(), 401),
+        (default, proxied.clone() + &admin, 0),
         (all, String::new(), 401),
         (all, invalid_token, 401),
         (all, backup, 403),

@@ -47,7 +47,8 @@ pub(crate) struct Config {
     /// Listener for health checks, metrics and administration.
     pub admin_listen: String,
     /// Who needs a token to make changes through the admin port: `none`, `remote` (all clients
-    /// except those that connect to a loopback address) or `all`.
+    /// except those that connect to a loopback address) or `all`. Empty: as `remote`, but if
+    /// `admin_listen` is one network address, a client with that same address needs none either.
     pub admin_auth: String,
     /// Access file, with tokens from `trellis token create` and beanstalkd clients; reloaded on
     /// change. Empty: none.
@@ -213,7 +214,7 @@ impl Default for Config {
             peer_listen: "127.0.0.1:11301".to_owned(),
             peer_address: String::new(),
             admin_listen: "127.0.0.1:11302".to_owned(),
-            admin_auth: "none".to_owned(),
+            admin_auth: String::new(),
             admin_access: PathBuf::new(),
             listen_allow: Vec::new(),
             listen_auth: "none".to_owned(),

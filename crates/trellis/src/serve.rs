@@ -127,7 +127,6 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     // Certificates and tokens are reloaded later, so they must be readable after the switch of
     // user.
     let security = PortSecurity::open(&settings)?;
-    security::warn_if_admin_is_open(&settings);
     for message in security.ineffective_rights(&settings) {
         tracing::warn!("{message}");
     }

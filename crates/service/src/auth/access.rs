@@ -39,6 +39,14 @@ pub enum TokenPolicy {
     Remote,
     /// All clients need a token.
     All,
+    /// As [`Self::Remote`], but a client whose address is `listener` needs no token either. If a
+    /// port listens only on 10.0.0.1, its own machine cannot use loopback, and connects from
+    /// 10.0.0.1. No client has the address 0.0.0.0, so a port that listens there trusts only
+    /// loopback.
+    OtherMachines {
+        /// The address to which the port is bound.
+        listener: IpAddr,
+    },
 }
 
 /// The addresses at both ends of a connection.
@@ -81,7 +89,12 @@ impl Endpoints {
 
     /// Whether a request comes from this machine, and not through a proxy.
     fn is_local(self, headers: &HeaderMap) -> bool {
-        self.is_loopback && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
+        self.is_loopback && !is_proxied(headers)
+    }
+
+    /// Whether a request comes from `address`, and not through a proxy.
+    fn is_from(self, address: IpAddr, headers: &HeaderMap) -> bool {
+        self.client == address.to_canonical() && !is_proxied(headers)
     }
 }
 
@@ -186,6 +199,9 @@ impl AccessControl {
             TokenPolicy::Nobody => true,
             TokenPolicy::Remote => endpoints.is_local(headers),
             TokenPolicy::All => false,
+            TokenPolicy::OtherMachines { listener } => {
+                endpoints.is_local(headers) || endpoints.is_from(listener, headers)
+            }
         };
         let token = match &self.0.file {
             Some(file) => file.bearer(headers),
@@ -246,9 +262,9 @@ impl AccessControl {
 
     /// Checks the permission to download a backup.
     ///
-    /// A port that requires no tokens grants it without one only to programs on this machine, and
-    /// only if `is_direct`. Otherwise a web page could use DNS rebinding to make a local browser
-    /// send the request.
+    /// `Nobody` and `OtherMachines` grant it without a token only to a client that connects over
+    /// loopback, and only if `is_direct`. Otherwise a web page could use DNS rebinding to make a
+    /// local browser send the request.
     pub fn check_backup(
         &self,
         endpoints: Endpoints,
@@ -256,8 +272,10 @@ impl AccessControl {
         is_direct: bool,
     ) -> Result<(), PermissionError> {
         let policy = match self.0.policy {
-            TokenPolicy::Nobody if is_direct => TokenPolicy::Remote,
-            TokenPolicy::Nobody => TokenPolicy::All,
+            TokenPolicy::Nobody | TokenPolicy::OtherMachines { .. } if is_direct => {
+                TokenPolicy::Remote
+            }
+            TokenPolicy::Nobody | TokenPolicy::OtherMachines { .. } => TokenPolicy::All,
             policy => policy,
         };
         let caller = self.caller_under(policy, endpoints, headers);
@@ -285,6 +303,10 @@ static PEER_ACCESS: LazyLock<AccessControl> = LazyLock::new(AccessControl::defau
 
 /// With one of these headers, the connection's address is not the client's.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
+
+fn is_proxied(headers: &HeaderMap) -> bool {
+    PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
+}
 
 impl Caller {
     /// Whether the caller has a permission.
@@ -597,7 +619,10 @@ mod tests {
         };
         let own = headers(&["webhook-id", "queue-attempt"]);
         let of_another_product = headers(&["webhook-id"]);
-        for policy in [TokenPolicy::Nobody, TokenPolicy::Remote] {
+        let other_machines = TokenPolicy::OtherMachines {
+            listener: Ipv4Addr::LOCALHOST.into(),
+        };
+        for policy in [TokenPolicy::Nobody, TokenPolicy::Remote, other_machines] {
             let port = AccessControl::new(AllowList::default(), policy, None);
             let ends = Endpoints::LOOPBACK;
             for (headers, is_trusted) in [(&own, false), (&of_another_product, true)] {

@@ -210,7 +210,7 @@ impl Settings {
         let others = others.chain(api.iter().map(|api| api.address));
         let adf = AdfPortSettings::check(config, &listen, others)?;
 
-        let security = SecuritySettings::check(config, &listen)?;
+        let security = SecuritySettings::check(config, &listen, admin_listen)?;
         security.check_adf(adf.as_ref().map(|adf| adf.address))?;
 
         let mut initial_members: BTreeMap<String, String> = BTreeMap::new();

@@ -9,7 +9,7 @@ use trellis_http::{AdminPort, ApiPort};
 use trellis_rpc::{Network, TcpNetwork, TlsNetwork};
 use trellis_service::{AccessControl, AccessFile, ClientAccess, TokenPolicy};
 use trellis_tls::{ClientCertificates, HandshakePool, PeerTls, PortMonitor, ServerTls};
-use trellis_types::{AllowList, manual_link};
+use trellis_types::AllowList;
 
 pub(crate) use self::inspector::SecurityInspector;
 use crate::{
@@ -168,19 +168,6 @@ impl PortSecurity {
             Some((tls, required)) => api.with_tls(tls, required),
             None => api,
         }
-    }
-}
-
-/// Logs a warning if the admin port requires no token and is not bound to a loopback address.
-pub(super) fn warn_if_admin_is_open(settings: &Settings) {
-    if settings.security.admin_token_policy == TokenPolicy::Nobody
-        && !settings.admin_listen.ip().is_loopback()
-    {
-        tracing::warn!(
-            "anyone who can reach {} can change this cluster: see admin_auth in {}",
-            settings.admin_listen,
-            manual_link("docs/operations/authentication.md")
-        );
     }
 }
 

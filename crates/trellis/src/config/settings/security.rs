@@ -73,8 +73,17 @@ impl SecuritySettings {
         }
     }
 
-    pub(super) fn check(config: &Config, listen: &[ListenAddress]) -> Result<Self, ConfigError> {
-        let admin_token_policy = parse_policy("admin_auth", &config.admin_auth)?;
+    pub(super) fn check(
+        config: &Config,
+        listen: &[ListenAddress],
+        admin_listen: SocketAddr,
+    ) -> Result<Self, ConfigError> {
+        let admin_token_policy = match config.admin_auth.as_str() {
+            "" => TokenPolicy::OtherMachines {
+                listener: admin_listen.ip(),
+            },
+            text => parse_policy("admin_auth", text)?,
+        };
         let listen_policy = parse_policy("listen_auth", &config.listen_auth)?;
         let admin_access = non_empty(&config.admin_access);
         if admin_token_policy == TokenPolicy::All && admin_access.is_none() {

@@ -139,7 +139,8 @@ impl Inspector for SecurityInspector {
 fn policy_name(policy: TokenPolicy) -> &'static str {
     match policy {
         TokenPolicy::Nobody => "none",
-        TokenPolicy::Remote => "remote",
+        // Both keep other machines out, so a cluster that has some of each needs no warning.
+        TokenPolicy::Remote | TokenPolicy::OtherMachines { .. } => "remote",
         TokenPolicy::All => "all",
     }
 }

@@ -1,9 +1,10 @@
-//! Tests of the warnings about certificates and the access file.
+//! Tests of who may administer a node, and of the warnings about certificates and the access file.
 
 use std::fs;
 
 use tempfile::TempDir;
 use trellis_node::cluster::Inspector as _;
+use trellis_service::{Endpoints, Permission};
 use trellis_testkit::certificates::{CertificateAuthority, CertificateKind};
 
 use super::*;
@@ -67,6 +68,50 @@ fn issue(dir: &TempDir, name: &str, kind: CertificateKind) {
         .expect("the files are written");
 }
 
+/// Returns the two ends of a connection.
+fn connection(client: &str, server: &str) -> Endpoints {
+    Endpoints::new(client.parse().expect(client), server.parse().expect(server))
+}
+
+#[test]
+fn by_default_only_the_nodes_own_machine_administers_it_without_a_token() {
+    for (auth, listen, client, server, is_trusted) in [
+        (None, "127.0.0.1", "127.0.0.1", "127.0.0.1", true),
+        (None, "0.0.0.0", "127.0.0.1", "127.0.0.1", true),
+        (None, "0.0.0.0", "192.0.2.9", "192.0.2.1", false),
+        (None, "[::]", "::ffff:192.0.2.9", "::ffff:192.0.2.1", false),
+        // The sidecar of a service mesh forwards the requests of other pods from these addresses.
+        (None, "0.0.0.0", "192.0.2.1", "192.0.2.1", false),
+        (None, "192.0.2.1", "127.0.0.6", "192.0.2.1", false),
+        (None, "192.0.2.1", "192.0.2.1", "192.0.2.1", true),
+        (None, "192.0.2.1", "192.0.2.9", "192.0.2.1", false),
+        (None, "[2001:db8::1]", "2001:db8::1", "2001:db8::1", true),
+        (None, "[2001:db8::1]", "2001:db8::9", "2001:db8::1", false),
+        (Some("remote"), "192.0.2.1", "192.0.2.1", "192.0.2.1", false),
+        (Some("none"), "0.0.0.0", "192.0.2.9", "192.0.2.1", true),
+    ] {
+        let auth = auth.map_or(String::new(), |auth| format!("admin_auth = '{auth}'"));
+        let node = Fixture::new(&[&auth, &format!("admin_listen = '{listen}:11302'")]);
+        let access = &node.security.admin_access;
+        let caller = access.caller(connection(client, server), &Default::default());
+        assert_eq!(
+            caller.may(Permission::Cluster),
+            is_trusted,
+            "{auth:?} on {listen}, from {client}"
+        );
+    }
+}
+
+#[test]
+fn by_default_a_web_page_gets_no_backup_through_dns_rebinding() {
+    let node = Fixture::new(&[]);
+    let access = &node.security.admin_access;
+    for is_direct in [true, false] {
+        let result = access.check_backup(Endpoints::LOOPBACK, &Default::default(), is_direct);
+        assert_eq!(result.is_ok(), is_direct);
+    }
+}
+
 #[test]
 fn a_wrong_name_is_reported_only_where_peers_would_refuse_it() {
     let required = "peer_tls = 'required'";
@@ -119,6 +164,8 @@ fn the_compared_settings_include_listen_auth_and_the_loaded_access_file() {
     let values = |node: &Fixture| node.security.inspector.security_settings();
     let original = values(&Fixture::new(&[]));
     assert_ne!(values(&Fixture::new(&["listen_auth = 'all'"])), original);
+    assert_ne!(values(&Fixture::new(&["admin_auth = 'none'"])), original);
+    assert_eq!(values(&Fixture::new(&["admin_auth = 'remote'"])), original);
     let node = Fixture::new(&[]);
     assert_eq!(values(&node), original);
     fs::write(node.dir.path().join("access.toml"), "").expect("a file");
