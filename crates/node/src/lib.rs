@@ -66,6 +66,7 @@ pub use managed::{CommandError, ManagedCommand, PauseTube, PullOutcome, PutJob, 
 pub use metrics::NodeMetrics;
 pub use node::Node;
 pub use peer_calls::PeerCalls;
+pub use recent_clients::{ActiveClient, RecentClients};
 pub use reply::{DeliveredMessage, ResumedSession, SessionReply, TubeStats};
 pub use reply_queue::{CloseReason, ReplySink};
 pub use request::{RoutedRequest, SessionRequest, TubeRefChange, WriteTag};

@@ -1,5 +1,5 @@
-//! Records whether producers or workers use this node, so that its drain knows whether a load
-//! balancer may send it more.
+//! Records whether producers or workers use a node or a proxy, so that its drain knows whether to
+//! expect more of them.
 
 use std::{
     sync::Arc,
@@ -9,29 +9,32 @@ use std::{
 use parking_lot::Mutex;
 use trellis_consensus::time;
 
-/// A node that has had no client for this long before its drain is assumed to get no more. A slow
-/// producer behind a load balancer reaches each node only now and then.
+/// A process that has had no client for this long before its drain is assumed to get no more. A
+/// slow producer behind a load balancer reaches each node only now and then.
 const CLIENT_GAP: Duration = Duration::from_secs(60);
 
-/// The HTTP requests other than reads, and the beanstalkd connections that have sent a put or a
-/// reserve. Probes and exporters do neither. A proxy does not count, because it finds another node
-/// by itself.
+/// The clients that are active, and when the last one left.
+///
+/// A node counts the HTTP requests other than reads, and the beanstalkd connections that have sent
+/// a put or a reserve. Probes and exporters do neither. A proxy does not count, because it finds
+/// another node by itself.
 #[derive(Default)]
-pub(crate) struct RecentClients {
+pub struct RecentClients {
     /// Each [`ActiveClient`] has a clone.
     last_left_at: Arc<Mutex<Option<Instant>>>,
 }
 
 /// A client that counts until this is dropped.
-pub(crate) struct ActiveClient(Arc<Mutex<Option<Instant>>>);
+pub struct ActiveClient(Arc<Mutex<Option<Instant>>>);
 
 impl RecentClients {
-    pub(crate) fn add(&self) -> ActiveClient {
+    /// Counts a client as active until the result is dropped.
+    pub fn add(&self) -> ActiveClient {
         ActiveClient(Arc::clone(&self.last_left_at))
     }
 
-    /// Whether a client is active, or has been since [`CLIENT_GAP`] before `drain_start`.
-    pub(crate) fn any_around(&self, drain_start: Instant) -> bool {
+    /// Whether a client is active, or has been since a minute before `drain_start`.
+    pub fn any_around(&self, drain_start: Instant) -> bool {
         // A client records its time before it stops being active, so this order misses none.
         let is_any_active = Arc::strong_count(&self.last_left_at) > 1;
         let last_left_at = *self.last_left_at.lock();

@@ -83,11 +83,12 @@ async fn find_first_node(
     dialing: impl Future<Output = Dialed>,
 ) -> Option<Dialed> {
     let (nodes, settings) = (&context.nodes, context.settings);
-    // The nodes may be starting together with the proxy.
+    // The nodes may be starting together with the proxy, and a new machine may not resolve their
+    // names yet.
     let first_limit = settings.resume_timeout.max(settings.outage_timeout);
     let has_left = async {
         drop(client.wait_hung_up().await);
-        nodes.wait_for_outage(ABANDON_DELAY, ABANDON_DELAY).await;
+        nodes.wait_for_outage(ABANDON_DELAY, first_limit).await;
     };
     let start = Instant::now();
     tokio::select! {
@@ -187,6 +188,7 @@ impl<'a> Connection<'a> {
         let closing = self.context.closing.cancelled().fuse();
         tokio::pin!(timer, stopping, closing);
         let mut worker = None;
+        let mut producer = None;
         loop {
             // A client whose socket is always readable must not keep the thread from the others.
             consume_budget().await;
@@ -203,6 +205,9 @@ impl<'a> Connection<'a> {
             self.context.metrics.early_replies.inc_by(early_replies);
             if self.session.is_working() != worker.is_some() {
                 worker = worker.is_none().then(|| self.context.workers.token());
+            }
+            if producer.is_none() && self.session.is_producer() {
+                producer = Some(self.context.producers.add());
             }
             match step {
                 Step::Close(result) => return result,

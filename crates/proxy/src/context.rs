@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use trellis_beanstalk::Socket;
 use trellis_limits::ClientLog;
+use trellis_node::RecentClients;
 use trellis_tls::ClientTls;
 
 use crate::{
@@ -45,7 +46,9 @@ pub(crate) struct ProxyContext {
     pub(crate) stopping: CancellationToken,
     /// Has a token for each client that has a job or may get one.
     pub(crate) workers: TaskTracker,
-    /// Canceled when the clients have finished their jobs after that.
+    /// The clients that have sent a put.
+    pub(crate) producers: RecentClients,
+    /// Canceled when a stopping proxy has waited for its workers and producers.
     pub(crate) closing: CancellationToken,
     pub(crate) handover: OnceLock<Handover>,
     pub(crate) refusal_log: ClientLog,
@@ -65,6 +68,7 @@ impl ProxyContext {
             metrics,
             stopping: CancellationToken::new(),
             workers: TaskTracker::new(),
+            producers: RecentClients::default(),
             closing: CancellationToken::new(),
             handover: OnceLock::new(),
             refusal_log: ClientLog::new("refusing connections"),

@@ -4,10 +4,11 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use tokio::{
     sync::futures::Notified,
-    time::{sleep, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::task::TaskTracker;
 use trellis_beanstalk::{KeepAlive, Listener, Socket};
+use trellis_node::cluster::timeouts::LOAD_BALANCER_DELAY;
 use trellis_tls::ClientTls;
 
 use crate::{
@@ -95,7 +96,7 @@ impl Proxy {
         }
     }
 
-    /// Accepts and serves clients, until they have finished their jobs after [`Self::drain`].
+    /// Accepts and serves clients, until [`Self::drain`] begins to disconnect them.
     pub async fn accept(&self, listener: Listener) {
         while let Some(accepted) = self
             .context
@@ -149,13 +150,25 @@ impl Proxy {
 
     /// Hands out no more jobs, and serves the clients until they have finished those that they
     /// have. Then it disconnects them or hands them over, and returns when none is left.
-    pub async fn drain(&self, handover: Option<Handover>) {
+    ///
+    /// An application that is stopped together with the proxy may still put jobs. After recent
+    /// puts, the proxy therefore serves for as long as a stopping node accepts clients. That takes
+    /// at most half of `time_limit`, after which the caller exits: with 4 s, it serves for 2 s.
+    pub async fn drain(&self, handover: Option<Handover>, time_limit: Duration) {
+        let start = Instant::now();
+        // After a handover, producers wait for the next process. A delay would only idle workers.
+        let waits_for_producers = handover.is_none();
         if let Some(handover) = handover {
             self.context.handover.get_or_init(|| handover);
         }
         self.context.stopping.cancel();
         self.context.workers.close();
         self.context.workers.wait().await;
+        if waits_for_producers && self.context.producers.any_around(start.into_std()) {
+            sleep_until(start + LOAD_BALANCER_DELAY.min(time_limit / 2)).await;
+            // `reserve-job` and `touch` may have given a client a job meanwhile.
+            self.context.workers.wait().await;
+        }
         self.context.closing.cancel();
         self.connections.close();
         let limit = self

@@ -211,6 +211,18 @@ fn sigterm_waits_for_a_running_job() {
 }
 
 #[test]
+fn the_time_for_producers_ends_before_a_short_drain_timeout() {
+    let nodes = Nodes::start(1);
+    let mut proxy = start_proxy([nodes.address(0)], &["--drain-timeout", "4"]);
+    let mut producer = client(proxy.address, "mail");
+    producer.put("job", 0).expect("a job");
+    quit(producer);
+    kill_process(Pid::from_child(&proxy.process.0), Signal::TERM).expect("a signal");
+    assert!(proxy.process.0.wait().expect("an exit").success());
+    assert!(!proxy.log().contains("--drain-timeout"), "{}", proxy.log());
+}
+
+#[test]
 fn an_expired_reservation_does_not_delay_a_stop() {
     let nodes = Nodes::start(1);
     let mut proxy = start_proxy([nodes.address(0)], &[]);
@@ -246,8 +258,11 @@ fn an_outage_closes_new_connections_and_keeps_sessions() {
 
 #[test]
 fn a_client_that_leaves_while_no_node_is_usable_holds_nothing() {
-    let address = SocketAddr::from(([127, 0, 0, 1], free_port().expect("a port")));
-    let proxy = start_proxy([address], &["--resume-timeout", "600"]);
+    let mut nodes = Nodes::start(1);
+    let flags = ["--outage-timeout", "600", "--resume-timeout", "600"];
+    let proxy = start_proxy([nodes.address(0)], &flags);
+    wait_until("a ready proxy", || get(proxy.admin_address, "/readyz"));
+    nodes.kill(0);
     let connections = |count| {
         (proxy.metric("connections") == count)
             .then_some(())

@@ -1,5 +1,5 @@
-//! What a client's replies reveal about its session: the used tube, the watched tubes and the
-//! reserved jobs.
+//! What a client's replies reveal about its session: the used tube, the watched tubes, the
+//! reserved jobs, and whether it puts jobs.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +23,8 @@ pub(super) struct ClientState {
     jobs: BTreeSet<JobId>,
     /// The groups of the jobs that did not fit into `jobs`.
     untracked_groups: BTreeSet<GroupId>,
+    /// The client has sent a put, whatever the reply was.
+    pub(super) is_producer: bool,
 }
 
 impl Default for ClientState {
@@ -32,6 +34,7 @@ impl Default for ClientState {
             watched: vec![TubeName::default_tube()],
             jobs: BTreeSet::new(),
             untracked_groups: BTreeSet::new(),
+            is_producer: false,
         }
     }
 }
@@ -39,6 +42,7 @@ impl Default for ClientState {
 impl ClientState {
     pub(super) fn on_reply(&mut self, request: &Request, reply: &Reply) {
         match (request, reply) {
+            (Request::Put { .. }, _) => self.is_producer = true,
             (Request::Use(tube), Reply::Using(_)) => self.used = tube.clone(),
             (Request::Watch(tube), Reply::Watching(_)) if !self.watched.contains(tube) => {
                 self.watched.push(tube.clone());

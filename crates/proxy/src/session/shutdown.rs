@@ -1,8 +1,9 @@
 //! What a session does while the proxy shuts down.
 //!
 //! While the proxy is *stopping*, it refuses reserves as a draining node does, and passes on all
-//! other commands. Once no client has a job, it is *closing*, and disconnects each client between
-//! two commands. Idle workers stay connected until then, because they would only reconnect.
+//! other commands. Once no client has a job, and recent producers have had a few seconds, it is
+//! *closing*, and disconnects each client between two commands. Idle workers stay connected until
+//! then, because they would only reconnect.
 //!
 //! If a service manager can keep the client's socket, the proxy instead *hands it over* to its next
 //! process, with the commands that restore the session.
@@ -70,6 +71,11 @@ impl Session {
     /// Returns whether the client has a job, or has asked a node for one.
     pub(crate) fn is_working(&self) -> bool {
         self.client.has_jobs() || self.pipeline.ends_with_reserve()
+    }
+
+    /// Returns whether the client has sent a put.
+    pub(crate) fn is_producer(&self) -> bool {
+        self.client.is_producer
     }
 
     pub(super) fn refuse_reserve(&mut self, request: &Request, now: Instant) {

@@ -2,6 +2,7 @@
 
 mod shortcuts;
 mod slow_nodes;
+mod start_and_stop;
 
 use std::net::SocketAddr;
 

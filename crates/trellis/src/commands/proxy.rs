@@ -109,7 +109,7 @@ async fn serve(args: &ProxyArgs, addresses: &[ListenAddress], proxy: Proxy) -> R
         let limit = Duration::from_secs(args.drain_timeout);
         notifier.extend_stop_timeout(limit + EXIT_TIME_MAX);
         tokio::select! {
-            drained = timeout(limit, proxy.drain(handover(&notifier))) => if drained.is_err() {
+            drained = timeout(limit, proxy.drain(handover(&notifier), limit)) => if drained.is_err() {
                 warn!("closing the remaining connections, because --drain-timeout has passed");
             },
             () = wait_for_stop_signal(&mut signals) => {}
