@@ -19,7 +19,8 @@ pub const CHECK_REFUSED: &str = "refused:";
 /// The start of the result of a health check that passes, although commits have stalled.
 pub const CHECK_STALLED: &str = "stalled:";
 
-/// The start of the result of a health check during an unresolved divergence.
+/// The start of the result of a health check during an unresolved divergence, or while a node that
+/// cannot write has to keep serving.
 pub const CHECK_UNRESOLVED: &str = "unresolved:";
 
 /// The setting that `queue_full` names if only the message's key is full.

@@ -30,6 +30,10 @@ pub(crate) struct FaultState {
     /// The start of the oldest write of the clock checkpoint that has not succeeded yet. Those
     /// writes show whether the disk of an idle node works.
     pub(crate) unconfirmed_write: Mutex<Option<Instant>>,
+    /// When this node last had the leader's verdicts on the voters.
+    pub(crate) assessed_at: Mutex<Option<Instant>>,
+    /// When those verdicts last showed another voter that counts.
+    pub(crate) peer_counted_at: Mutex<Option<Instant>>,
     /// Held while the block on clients is updated, so that an older decision cannot overwrite a
     /// newer one.
     pub(crate) block_turn: Mutex<()>,

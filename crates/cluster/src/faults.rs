@@ -184,9 +184,7 @@ impl Fault {
             Self::Excluded => faults.excluded.load(Ordering::Relaxed),
             Self::StalledAlone => faults.is_stalled_alone.load(Ordering::Relaxed),
             Self::RecentlyStalled => faults.has_stalled.load(Ordering::Relaxed),
-            Self::CannotWrite => {
-                faults.unconfirmed_write.lock().map(time::since) > Some(WRITE_TIME_MAX)
-            }
+            Self::CannotWrite => context.cannot_write_for().is_some(),
             Self::Damaged => context.disk.scrub_record().damage.is_some(),
             Self::CertificateRefused => {
                 let mut warnings = context.assessment.inspector_warnings().into_iter();
@@ -226,6 +224,12 @@ impl ClusterContext {
     pub(crate) fn impairment(&self) -> Option<&'static str> {
         let fault = self.faults_with(Fault::impairment).next();
         fault.map(|(_, impairment)| impairment)
+    }
+
+    /// Returns for how long [`Fault::CannotWrite`] has applied, if it does.
+    pub(crate) fn cannot_write_for(&self) -> Option<Duration> {
+        let started_at = (*self.faults.unconfirmed_write.lock())?;
+        time::since(started_at).checked_sub(WRITE_TIME_MAX)
     }
 
     /// Blocks clients for the most serious reason that applies, or lifts the block if none does.

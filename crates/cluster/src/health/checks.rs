@@ -7,7 +7,10 @@ use trellis_api::phrases::{CHECK_REFUSED, CHECK_STALLED, CHECK_UNKNOWN, CHECK_UN
 use trellis_consensus::{Consensus, time};
 use trellis_queue::ServerView;
 
-use super::stall::STALL_TIMEOUT;
+use super::{
+    stall::STALL_TIMEOUT,
+    writes::{self, Writes},
+};
 use crate::{
     ClusterContext, lifecycle::Stage, maintenance::capacity::CapacityLimits,
     membership::activity::own_copy_progress, timeouts::QUORUM_ACK_AGE_MAX,
@@ -21,7 +24,7 @@ const STALL_CHECK_AGE_MAX: Duration = Duration::from_secs(30);
 const READY_LAG_MAX: u64 = 5_000;
 
 /// The names of all checks, in the order in which they are reported.
-pub const CHECKS: [&str; 13] = [
+pub const CHECKS: [&str; 14] = [
     "runtime",
     "cluster",
     "member",
@@ -32,6 +35,7 @@ pub const CHECKS: [&str; 13] = [
     "digest",
     "drain",
     "disk",
+    "writes",
     "puts",
     "speed",
     "commits",
@@ -71,7 +75,17 @@ impl Health {
     /// Whether the node is unready only because it is behind. It still serves the clients that it
     /// has.
     pub fn is_only_slow(&self) -> bool {
-        let is_tolerable = |check: &Check| check.ok || ["lag", "speed"].contains(&check.name);
+        self.fails_only(&["lag", "speed"])
+    }
+
+    /// Whether the node is unready, but still serves the clients that it has. It is behind, or
+    /// cannot write to its data directory.
+    pub fn is_only_impaired(&self) -> bool {
+        self.fails_only(&["lag", "speed", "writes"])
+    }
+
+    fn fails_only(&self, names: &[&str]) -> bool {
+        let is_tolerable = |check: &Check| check.ok || names.contains(&check.name);
         !self.ready && self.checks.iter().all(is_tolerable)
     }
 
@@ -179,6 +193,7 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
         found: if draining { "draining" } else { "not draining" }.to_owned(),
     });
     checks.push(disk_check(context));
+    checks.push(writes_check(context));
     checks.push(puts_check(context, has_leader, open, draining));
     checks.push(speed_check(context, has_leader));
     checks.push(commits_check(context, has_leader));
@@ -244,6 +259,23 @@ fn disk_check(context: &ClusterContext) -> Check {
         name: "disk",
         ok: !excluded,
         found,
+    }
+}
+
+/// Fails if this node cannot write to its data directory, unless clients have no better node.
+fn writes_check(context: &ClusterContext) -> Check {
+    const FAULT: &str = "cannot write to the data directory";
+    let verdict = writes::judge(context);
+    Check {
+        name: "writes",
+        ok: verdict != Writes::Failing,
+        found: match verdict {
+            Writes::Working => "no lasting failure seen".to_owned(),
+            Writes::FailingButNeeded => {
+                format!("{CHECK_UNRESOLVED} {FAULT}, but no other voter is known to be healthy")
+            }
+            Writes::Failing => FAULT.to_owned(),
+        },
     }
 }
 

@@ -5,6 +5,7 @@
 //!
 //! - `contact` judges whether a member is there, and `greetings` calls those that seem missing.
 //! - `checks`, `status` and `tls` describe the node to probes and operators.
+//! - `writes` decides whether a node that cannot write to its disk is ready.
 //! - `digests` and `divergence` detect replicas whose states differ.
 //! - `freshness` and `leader_positions` tell whether this node's state is out of date.
 //!
@@ -22,3 +23,4 @@ pub(crate) mod reports;
 pub(crate) mod stall;
 pub(crate) mod status;
 mod tls;
+mod writes;

@@ -27,7 +27,7 @@ use super::{
     divergence::{Consistency, DigestMismatch},
     freshness,
     member_table::MemberReport,
-    tls,
+    tls, writes,
 };
 use crate::{
     ClusterContext, DiskSpace,
@@ -82,6 +82,7 @@ pub(crate) async fn report_periodically(context: Arc<ClusterContext>, consensus:
             send_report(&context, leader, own_report).await;
         }
         freshness::track_leader(&context, &consensus);
+        writes::track_peers(&context, &current::get(&context));
     }
 }
 

@@ -89,13 +89,14 @@ fn with_unknown_checks(mut body: Value, exclude: &str) -> Value {
     body
 }
 
-/// For load balancers: 200 if ready, 404 if draining or slow, otherwise 503. With
+/// For load balancers: 200 if ready, 404 if draining, slow or unable to write, otherwise 503. With
 /// `http-check disable-on-404`, HAProxy keeps existing connections but sends no new ones.
 pub(crate) async fn lb(State(state): State<AdminState>) -> Response {
     let health = state.cluster().map(|cluster| cluster.health());
     let (status, text) = match health {
         Some(health) if health.draining => (StatusCode::NOT_FOUND, "draining"),
         Some(health) if health.is_only_slow() => (StatusCode::NOT_FOUND, "slow"),
+        Some(health) if health.is_only_impaired() => (StatusCode::NOT_FOUND, "impaired"),
         Some(health) if health.ready => (StatusCode::OK, "ready"),
         _ => (StatusCode::SERVICE_UNAVAILABLE, "down"),
     };

@@ -43,6 +43,8 @@ pub(super) struct SimDisk {
     scrub_record: Mutex<ScrubRecord>,
     /// Whether the state has damage in data that only a scrub reads.
     is_damaged: AtomicBool,
+    /// Whether new files cannot be written. The log is already open, and still works.
+    refuses_new_files: AtomicBool,
 }
 
 impl SimDisk {
@@ -55,6 +57,7 @@ impl SimDisk {
             clock_checkpoint: Mutex::default(),
             scrub_record: Mutex::default(),
             is_damaged: AtomicBool::new(false),
+            refuses_new_files: AtomicBool::new(false),
         }
     }
 
@@ -78,6 +81,11 @@ impl SimDisk {
     pub(super) fn set_full(&self, full: bool) {
         let free = if full { 1024 } else { TOTAL_BYTES / 2 };
         self.free_bytes.store(free, Ordering::Relaxed);
+    }
+
+    /// Sets whether the clock checkpoint cannot be written, as in a deleted or full directory.
+    pub(super) fn set_refuses_new_files(&self, refuses: bool) {
+        self.refuses_new_files.store(refuses, Ordering::Relaxed);
     }
 
     /// Damages or repairs the state. The node notices either only in its next scrub.
@@ -171,6 +179,9 @@ impl Disk for SimDisk {
     }
 
     fn write_clock_checkpoint(&self, checkpoint: ClockCheckpoint) -> io::Result<()> {
+        if self.refuses_new_files.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the directory refuses new files"));
+        }
         *self.clock_checkpoint.lock() = Some(checkpoint);
         Ok(())
     }

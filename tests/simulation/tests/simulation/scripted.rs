@@ -28,6 +28,16 @@ fn a_damaged_leader_hands_over_only_to_an_intact_voter() {
 }
 
 #[test]
+fn a_node_that_cannot_write_is_unready_while_another_is_healthy() {
+    scripted::a_node_that_cannot_write_is_unready_while_another_is_healthy();
+}
+
+#[test]
+fn workers_drain_the_queues_when_no_node_can_write() {
+    scripted::workers_drain_the_queues_when_no_node_can_write();
+}
+
+#[test]
 fn a_snapshot_that_is_requested_during_another_is_written() {
     scripted::a_snapshot_that_is_requested_during_another_is_written();
 }

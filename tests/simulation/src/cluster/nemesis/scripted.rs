@@ -35,6 +35,10 @@ pub use self::maintenance::{
 };
 pub use self::moves::a_hold_admits_only_imports_through_lag_and_crashes;
 pub use self::stops::a_fault_excuses_only_the_stop_that_it_explains;
+pub use self::writes::{
+    a_node_that_cannot_write_is_unready_while_another_is_healthy,
+    workers_drain_the_queues_when_no_node_can_write,
+};
 use super::{
     super::{
         active_fault::Undo, clients::client_context, fault::Fault, host::address, net::Net,
@@ -49,6 +53,7 @@ mod founders;
 mod maintenance;
 mod moves;
 mod stops;
+mod writes;
 
 /// How long a test waits for nodes to become ready or reach another expected state.
 const READY_TIMEOUT_MS: u64 = 60_000;
