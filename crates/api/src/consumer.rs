@@ -75,6 +75,11 @@ pub struct NewConsumer {
 pub struct Consumer {
     /// How messages are delivered.
     pub kind: ConsumerKind,
+    /// The version, also sent as the ETag. It is that of the queue, so it changes with the queue's
+    /// settings too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u64, required = false)]
+    pub version: Option<u64>,
     /// The receiver's URL. Its path and query are shown only to callers with the `admin` permission
     /// on the queue.
     #[serde(default, skip_serializing_if = "String::is_empty")]

@@ -10,7 +10,7 @@ use trellis_queue::managed::QueueError;
 use trellis_types::TubeName;
 
 use crate::{
-    error::Problem,
+    error::{Code, Problem},
     fields::{invalid_field, parse_json, parse_queue},
     raw::{IDEMPOTENCY_KEY, Params, RawRequest},
     tokens::Access,
@@ -308,6 +308,10 @@ impl Precondition {
             Self::None => Ok(()),
             Self::Exists if version != 0 => Ok(()),
             Self::Version(expected) if expected == version => Ok(()),
+            Self::Version(1..) if version != 0 => {
+                let detail = "it has been changed since it was read, so nothing was changed: check its current state and try again";
+                Err(Problem::new(Code::Conflict, detail))
+            }
             _ => Err(QueueError::Conflict(version).into()),
         }
     }

@@ -213,16 +213,17 @@ routes! {
     /// Set the consumer of a queue
     ///
     /// With `url`, each message is sent in its own request, signed according to [Standard
-    /// Webhooks](https://www.standardwebhooks.com).
+    /// Webhooks](https://www.standardwebhooks.com). With `If-None-Match: *` the queue must have no
+    /// consumer; with `If-Match` its consumer must have that version.
     PutConsumer(TubeName, (), NewConsumer) -> Consumer {
-        put "/v1/queues/{queue}/consumer", Admin on Queue at QueueOwner as Command;
+        put "/v1/queues/{queue}/consumer", Admin on Queue at QueueOwner as Command, is_conditional;
         put_consumer(tag = "queues", params(QueuePath, IdempotencyKey), request_body = NewConsumer)
-        200 (body = Consumer)
+        200 (body = Consumer, headers(("ETag" = String, description = "The version of the consumer")))
     }
 
     /// Remove the consumer of a queue
     DeleteConsumer(TubeName, (), ()) -> () {
-        delete "/v1/queues/{queue}/consumer", Admin on Queue at QueueOwner as Command;
+        delete "/v1/queues/{queue}/consumer", Admin on Queue at QueueOwner as Command, is_conditional;
         delete_consumer(tag = "queues", params(QueuePath))
         204 (description = "Any worker may pull")
     }
@@ -231,9 +232,9 @@ routes! {
     ///
     /// During the overlap, webhooks are signed with both the old and the new secret.
     RotateSecret(TubeName, (), Rotation) -> Consumer {
-        post "/v1/queues/{queue}/consumer/rotate-secret", Admin on Queue at QueueOwner as Command;
+        post "/v1/queues/{queue}/consumer/rotate-secret", Admin on Queue at QueueOwner as Command, is_conditional;
         rotate_secret(tag = "queues", params(QueuePath, IdempotencyKey), request_body = Option<Rotation>)
-        200 (body = Consumer)
+        200 (body = Consumer, headers(("ETag" = String, description = "The version of the consumer")))
     }
 
     /// Send messages
@@ -487,17 +488,18 @@ routes! {
     ShowSchedule(ScheduleName, (), ()) -> Schedule {
         get "/v1/schedules/{schedule}", Read on AllQueues at ScheduleOwner as Scan;
         show_schedule(tag = "schedules", params(SchedulePath))
-        200 (body = Schedule)
+        200 (body = Schedule, headers(("ETag" = String, description = "The version of the schedule")))
     }
 
     /// Create or replace a schedule
     ///
     /// A new schedule with a URL gets `not_empty` while the queue `schedule/NAME` has runs of an
-    /// earlier one.
+    /// earlier one. With `If-None-Match: *` the schedule must not exist; with `If-Match` it must
+    /// have that version.
     PutSchedule(ScheduleName, DryRun, NewSchedule) -> Schedule {
         put "/v1/schedules/{schedule}", Admin on AllQueues at ScheduleOwner as Command, is_conditional;
         put_schedule(tag = "schedules", params(SchedulePath, IdempotencyKey, DryRun), request_body = NewSchedule)
-        200 (body = Schedule)
+        200 (body = Schedule, headers(("ETag" = String, description = "The version of the schedule")))
     }
 
     /// Delete a schedule
@@ -505,32 +507,32 @@ routes! {
     /// Messages that it has already sent are kept. If it has a URL, they are still delivered,
     /// unless you also delete the queue `schedule/NAME`.
     DeleteSchedule(ScheduleName, (), ()) -> () {
-        delete "/v1/schedules/{schedule}", Admin on AllQueues at ScheduleOwner as Command;
+        delete "/v1/schedules/{schedule}", Admin on AllQueues at ScheduleOwner as Command, is_conditional;
         delete_schedule(tag = "schedules", params(SchedulePath))
         204 (description = "The schedule is deleted")
     }
 
     /// Pause a schedule
     PauseSchedule(ScheduleName, (), ()) -> Schedule {
-        post "/v1/schedules/{schedule}/pause", Admin on AllQueues at ScheduleOwner as Command;
+        post "/v1/schedules/{schedule}/pause", Admin on AllQueues at ScheduleOwner as Command, is_conditional;
         pause_schedule(tag = "schedules", params(SchedulePath))
-        200 (body = Schedule)
+        200 (body = Schedule, headers(("ETag" = String, description = "The version of the schedule")))
     }
 
     /// Resume a schedule
     ///
     /// Runs that were due during the pause are skipped.
     ResumeSchedule(ScheduleName, (), ()) -> Schedule {
-        post "/v1/schedules/{schedule}/resume", Admin on AllQueues at ScheduleOwner as Command;
+        post "/v1/schedules/{schedule}/resume", Admin on AllQueues at ScheduleOwner as Command, is_conditional;
         resume_schedule(tag = "schedules", params(SchedulePath))
-        200 (body = Schedule)
+        200 (body = Schedule, headers(("ETag" = String, description = "The version of the schedule")))
     }
 
     /// Run a schedule now
     ///
     /// Its regular run times do not change.
     RunSchedule(ScheduleName, (), ()) -> Run {
-        post "/v1/schedules/{schedule}/run", Admin on AllQueues at ScheduleOwner as Command;
+        post "/v1/schedules/{schedule}/run", Admin on AllQueues at ScheduleOwner as Command, is_conditional;
         run_schedule(tag = "schedules", params(SchedulePath, IdempotencyKey))
         200 (body = Run)
     }

@@ -134,7 +134,8 @@ fn locate(project: &Project, name: &str, error: ClientError) -> Failure {
 fn to_file_form(queue: Queue) -> Value {
     let mut settings = all_settings(&queue);
     if let Value::Object(fields) = &mut settings {
-        let consumer = queue.consumer.unwrap_or_default();
+        let mut consumer = queue.consumer.unwrap_or_default();
+        consumer.version = None;
         let mut consumer_json = json!(consumer);
         if consumer.kind == ConsumerKind::Url {
             consumer_json["id_prefix"] = consumer.id_prefix.unwrap_or_default().into();

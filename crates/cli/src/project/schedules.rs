@@ -8,7 +8,7 @@ use serde_json::{
     value::{RawValue, to_raw_value},
 };
 use trellis_api::{
-    Code, Operation as _, Problem, Request,
+    Code, Operation as _, Precondition, Problem, Request,
     consumer::{ConsumerKind, NewConsumer},
     queues::ProposedChange,
     routes::{PutSchedule, ShowSchedule},
@@ -93,7 +93,7 @@ pub(super) fn plan(
         result => Some(result?.parse()?),
     };
     let merged = merge(fields, current.as_ref()).map_err(invalid_response)?;
-    let request = PutSchedule::request(path, parse_body(&merged)?);
+    let mut request = PutSchedule::request(path, parse_body(&merged)?);
     let mut desired = fields.clone();
     let webhook_queue = format!("{SCHEDULE_QUEUE_PREFIX}{name}");
     let moves_webhook = request.body.url.as_deref().is_some_and(|url| {
@@ -145,6 +145,15 @@ pub(super) fn plan(
             return Ok((step, request));
         }
         Err(error) => return Err(error),
+    }
+    // The request repeats the settings that the file omits, so it would undo a later change of
+    // them. A step that changes the schedule's own queue may change the version itself.
+    if let Some(version) = current.as_ref().and_then(|schedule| schedule.version)
+        && queues
+            .iter()
+            .all(|step| step.name != webhook_queue || step.change == Change::None)
+    {
+        request.precondition = Precondition::Version(version);
     }
     let url = if current.is_some() && request.body.url.is_some() {
         client

@@ -185,6 +185,26 @@ impl Schedule {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
 
+    /// Serializes the fields that users set. Runs do not change the result.
+    pub fn definition(&self) -> Vec<u8> {
+        let Self {
+            timing,
+            queue,
+            message,
+            missed,
+            paused,
+            // The scheduler changes these.
+            next: _,
+            position: _,
+            last: _,
+            missed_at: _,
+            due_before_step: _,
+            pending_url: _,
+            others: _,
+        } = self;
+        serde_json::to_vec(&(timing, queue, message, missed, paused)).unwrap_or_default()
+    }
+
     /// Returns up to `count` run times after `now`.
     pub fn next_times(&self, now: i64, count: usize, rules: &ZoneRules) -> Vec<i64> {
         let mut times = Vec::new();

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use trellis_api::{
-    Code, Problem, Request,
+    Code, Precondition, Problem, Request,
     consumer::{Consumer, ConsumerKind, NewConsumer},
     fields::check_range,
     routes,
@@ -15,7 +15,10 @@ use trellis_types::TubeName;
 
 use super::{render, settings::update};
 use crate::{
-    context::Context, error::document_problem, idempotency::lenient_request_id, local::LocalQueues,
+    context::{Context, Reply},
+    error::document_problem,
+    idempotency::lenient_request_id,
+    local::LocalQueues,
 };
 
 /// The default concurrency of a webhook queue.
@@ -32,9 +35,12 @@ const CONSUMERS_MAX: usize = 5_000;
 pub(crate) async fn put(
     cx: &Context<'_>,
     request: Request<routes::PutConsumer>,
-) -> Result<Consumer, Problem> {
+) -> Result<Reply<Consumer>, Problem> {
     let Request {
-        path: queue, body, ..
+        path: queue,
+        body,
+        precondition,
+        ..
     } = request;
     let validate = || validate(cx.local, &queue, &body);
     let valid = cx.local.with_room(Room::Queue, validate).await?;
@@ -48,17 +54,45 @@ pub(crate) async fn put(
     }
     let candidate = new_secret(cx, "consumer", &queue).await?;
     let mut generated = None;
-    let response = change_consumer(cx.local, &queue, |annotations, policy| {
-        generated = set_consumer(annotations, policy, &body, &valid, &candidate)?;
+    let response = change_consumer(cx.local, &queue, |annotations, policy, version| {
+        generated = match check_version(precondition, version, annotations, &candidate)? {
+            Some(original) => Some(original),
+            None => set_consumer(annotations, policy, &body, &valid, &candidate)?,
+        };
         Ok(())
     });
     let response = response.await?;
     let receiver = url_origin(body.url.as_deref().unwrap_or_default());
     tracing::info!(%queue, kind = ?body.kind, receiver, by = ?cx.caller, "queue consumer changed");
-    Ok(Consumer {
-        secret: generated,
-        ..response
-    })
+    Ok(reply(response, generated))
+}
+
+fn reply(consumer: Consumer, secret: Option<String>) -> Reply<Consumer> {
+    let version = consumer.version;
+    Reply::from(Consumer { secret, ..consumer }).with_version(version)
+}
+
+/// Checks the precondition of a request that may generate a secret. If it fails because an earlier
+/// attempt of the request has succeeded, returns the secret of that attempt, which the client could
+/// not read otherwise. The caller must then change nothing.
+fn check_version(
+    precondition: Precondition,
+    version: u64,
+    annotations: &Annotations,
+    candidate: &Secret,
+) -> Result<Option<String>, Problem> {
+    match precondition.check(version) {
+        Ok(()) => Ok(None),
+        Err(conflict) => earlier_secret(annotations, candidate)
+            .map(Some)
+            .ok_or(conflict),
+    }
+}
+
+/// Returns the secret that an earlier attempt of the request with this `candidate` has generated.
+pub(crate) fn earlier_secret(annotations: &Annotations, candidate: &Secret) -> Option<String> {
+    let original = candidate.find_original(&annotations.consumer.as_ref()?.secrets)?;
+    Some(original.text().to_owned())
 }
 
 /// Applies a request, with the secret and headers that [`validate`] returned for it. `candidate`
@@ -131,8 +165,13 @@ pub(crate) async fn delete(
     cx: &Context<'_>,
     request: Request<routes::DeleteConsumer>,
 ) -> Result<(), Problem> {
-    let Request { path: queue, .. } = request;
-    let removed = change_consumer(cx.local, &queue, |annotations, policy| {
+    let Request {
+        path: queue,
+        precondition,
+        ..
+    } = request;
+    let removed = change_consumer(cx.local, &queue, |annotations, policy, version| {
+        precondition.check(version)?;
         remove_consumer(annotations, policy);
         Ok(())
     });
@@ -154,31 +193,30 @@ fn remove_consumer(annotations: &mut Annotations, policy: &mut Policy) {
 pub(crate) async fn rotate_secret(
     cx: &Context<'_>,
     request: Request<routes::RotateSecret>,
-) -> Result<Consumer, Problem> {
+) -> Result<Reply<Consumer>, Problem> {
     let Request {
         path: queue,
         body: rotation,
+        precondition,
         ..
     } = request;
     let overlap = rotation.overlap_s.unwrap_or(OVERLAP_DEFAULT_S);
     let overlap = check_range("overlap_s", overlap, 0..=OVERLAP_MAX_S)?;
     let now = u64::try_from(cx.local.push()?.unix_time()).unwrap_or_default();
     let candidate = new_secret(cx, "rotate", &queue).await?;
-    let mut secret = candidate.clone();
-    let changed = change_consumer(cx.local, &queue, |annotations, _| {
-        // This closure runs again after a conflict, and the secret that its earlier run found may
-        // be gone by then.
-        secret = candidate.clone();
+    let mut original = None;
+    let changed = change_consumer(cx.local, &queue, |annotations, _, version| {
+        original = earlier_secret(annotations, &candidate);
+        if original.is_some() {
+            return Ok(());
+        }
+        precondition.check(version)?;
         let consumer = annotations.consumer.as_mut();
         let consumer = consumer.filter(|consumer| consumer.kind == DeliveryKind::Url);
         let consumer = consumer.ok_or_else(|| {
             let detail = "only a queue with a webhook has a secret";
             Problem::new(Code::Contradiction, detail)
         })?;
-        if let Some(original) = candidate.find_original(&consumer.secrets) {
-            secret = original.clone();
-            return Ok(());
-        }
         let until = now.saturating_add(overlap.into());
         let old = std::mem::take(&mut consumer.secrets).into_iter();
         let old = old.map(|secret| secret.expiring_at(until));
@@ -191,10 +229,8 @@ pub(crate) async fn rotate_secret(
         Ok(())
     });
     let response = changed.await?;
-    Ok(Consumer {
-        secret: Some(secret.text().to_owned()),
-        ..response
-    })
+    let secret = original.unwrap_or_else(|| candidate.text().to_owned());
+    Ok(reply(response, Some(secret)))
 }
 
 /// Validates the request without changing anything. Returns the secret and the headers that it
@@ -349,23 +385,28 @@ pub(crate) async fn check_url(
 }
 
 /// Changes the annotations and policy of an existing queue, and returns the resulting consumer.
+/// `modify` also receives the version of the current consumer, which is 0 if there is none.
 pub(crate) async fn change_consumer(
     local: &LocalQueues,
     queue: &TubeName,
-    mut modify: impl FnMut(&mut Annotations, &mut Policy) -> Result<(), Problem>,
+    mut modify: impl FnMut(&mut Annotations, &mut Policy, u64) -> Result<(), Problem>,
 ) -> Result<Consumer, Problem> {
-    let mut response = None;
+    let mut saved = Bytes::new();
     let changed = update(local, queue, |managed| {
         let managed = managed.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
         let (mut annotations, mut policy) = (
             Annotations::read(&managed.annotations),
             managed.policy.clone(),
         );
-        modify(&mut annotations, &mut policy)?;
-        let annotations = Bytes::from(annotations.to_bytes());
-        response = render::consumer(&annotations);
-        Ok((policy, annotations))
+        let version = if annotations.consumer.is_some() {
+            managed.version
+        } else {
+            0
+        };
+        modify(&mut annotations, &mut policy, version)?;
+        saved = Bytes::from(annotations.to_bytes());
+        Ok((policy, saved.clone()))
     });
-    changed.await?;
-    Ok(response.unwrap_or_default())
+    let version = changed.await?;
+    Ok(render::consumer(&saved, version).unwrap_or_default())
 }

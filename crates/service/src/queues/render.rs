@@ -33,7 +33,7 @@ pub(crate) async fn queue(
     };
     let assessment = assessment.unwrap_or_default();
     let managed = view.managed.as_ref();
-    let mut consumer = managed.and_then(|managed| consumer(&managed.annotations));
+    let mut consumer = managed.and_then(|managed| consumer(&managed.annotations, managed.version));
     if let Some(consumer) = &mut consumer
         && !caller.may(Permission::Queue(Access::Admin, view.name.as_str()))
     {
@@ -95,7 +95,7 @@ pub(crate) async fn queue(
 
 /// Renders the consumer in a queue's annotations. Returns `None` if it has none, so that any worker
 /// may pull.
-pub(crate) fn consumer(annotations: &[u8]) -> Option<Consumer> {
+pub(crate) fn consumer(annotations: &[u8], version: u64) -> Option<Consumer> {
     let consumer = Annotations::read(annotations).consumer?;
     Some(Consumer {
         kind: match consumer.kind {
@@ -103,6 +103,7 @@ pub(crate) fn consumer(annotations: &[u8]) -> Option<Consumer> {
             DeliveryKind::Function => ConsumerKind::Function,
             DeliveryKind::Pull | DeliveryKind::Unknown => ConsumerKind::Pull,
         },
+        version: Some(version),
         outage_grace_s: (consumer.kind == DeliveryKind::Url).then(|| consumer.outage_grace()),
         headers: consumer.headers.names(),
         id_prefix: Some(consumer.id_prefix).filter(|prefix| !prefix.is_empty()),

@@ -183,12 +183,12 @@ pub async fn wait_for_settings(local: &LocalQueues, name: &TubeName) -> Result<(
 }
 
 /// Reads, modifies and writes a queue's policy and annotations. After a concurrent change it tries
-/// again, up to [`ATTEMPTS_MAX`] attempts in all.
+/// again, up to [`ATTEMPTS_MAX`] attempts in all. Returns the queue's resulting version.
 pub(crate) async fn update(
     local: &LocalQueues,
     name: &TubeName,
     modify: impl FnMut(Option<&ManagedView>) -> Result<(Policy, Bytes), Problem>,
-) -> Result<(), Problem> {
+) -> Result<u64, Problem> {
     update_queue(local, name, modify).await
 }
 
@@ -198,7 +198,7 @@ pub async fn update_queue<E: From<Problem>>(
     local: &LocalQueues,
     name: &TubeName,
     mut modify: impl FnMut(Option<&ManagedView>) -> Result<(Policy, Bytes), E>,
-) -> Result<(), E> {
+) -> Result<u64, E> {
     for _ in 0..ATTEMPTS_MAX {
         let (view, _) = local.queue(name).await?;
         let managed = view.and_then(|view| view.managed);
@@ -216,7 +216,7 @@ pub async fn update_queue<E: From<Problem>>(
         };
         match local.execute(set).await {
             Err(problem) if problem.code() == Code::Conflict => {}
-            result => return result.map(drop).map_err(E::from),
+            result => return result.map_err(E::from),
         }
     }
     Err(Problem::new(

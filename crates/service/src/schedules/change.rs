@@ -3,7 +3,7 @@
 use std::future::ready;
 
 use trellis_api::{
-    Code, Problem, Request,
+    Code, Precondition, Problem, Request,
     fields::{message_id, parse_queue},
     routes,
     schedules::{Missed, NewSchedule, Run, Schedule, ScheduleName, schedule_queue_name},
@@ -12,9 +12,14 @@ use trellis_push::{MessageTemplate, Push, Room, Schedule as StoredSchedule, Timi
 use trellis_queue::managed::{DocumentKind, DropQueue};
 use trellis_types::{TubeName, limits};
 
-use super::{own_queue, read::find, render};
+use super::{
+    own_queue,
+    read::find,
+    render,
+    version::{version_of, version_with_url},
+};
 use crate::{
-    context::Context,
+    context::{Context, Reply},
     error::{command_problem, document_problem},
     idempotency::lenient_request_id,
     local::LocalQueues,
@@ -29,7 +34,7 @@ const BODY_BYTES_MAX: usize = 36 * 1024;
 pub(crate) async fn put(
     cx: &Context<'_>,
     request: Request<routes::PutSchedule>,
-) -> Result<Schedule, Problem> {
+) -> Result<Reply<Schedule>, Problem> {
     let Request {
         path: ScheduleName(name),
         precondition,
@@ -63,7 +68,23 @@ pub(crate) async fn put(
     if schedule.next.is_none() && !is_retry {
         return Err(Problem::new(Code::BadSchedule, "the time is in the past").with_field("at"));
     }
-    precondition.check(version)?;
+    let current = previous
+        .as_ref()
+        .map_or(0, |previous| version_of(cx.local, &name, previous));
+    if let Err(conflict) = precondition.check(current) {
+        // A retry fails the precondition if the first attempt has succeeded.
+        let secret = own_queue::secret_of_earlier_attempt(cx, &queue).await?;
+        let is_applied = idempotency_key.is_some()
+            && precondition != Precondition::Version(0)
+            && version_with_url(cx.local, &name, &schedule, body.url.as_deref()) == current;
+        return match &previous {
+            Some(saved) if is_applied || secret.is_some() => Ok(render::reply(Schedule {
+                secret,
+                ..respond(cx.local, push, &name, &body, saved, now)
+            })),
+            _ => Err(conflict),
+        };
+    }
     if let Some(url) = &body.url {
         own_queue::check(cx.local, &queue, url, previous.as_ref()).await?;
     }
@@ -75,10 +96,11 @@ pub(crate) async fn put(
         {
             return Err(problem);
         }
-        return Ok(Schedule {
+        return Ok(render::reply(Schedule {
+            version: None,
             error: None,
             ..respond(cx.local, push, &name, &body, &schedule, now)
-        });
+        }));
     }
     match &body.url {
         Some(url) => {
@@ -112,48 +134,65 @@ pub(crate) async fn put(
             None
         }
     };
-    let save = |version, schedule: &StoredSchedule| {
-        cx.local.replace_document(
-            DocumentKind::Schedule,
-            &name,
-            version,
-            Some(schedule.to_bytes()),
-        )
-    };
-    match save(version, &schedule).await {
-        // The conflict may only mean that the schedule has just run. Try once more, because failing
-        // would lose a secret that was generated above.
-        Err(problem) if problem.code() == Code::Conflict && body.url.is_some() && version != 0 => {
-            let (current, version) = find(cx.local, &name).await?;
-            let has_only_run = previous.is_some_and(|mut previous| {
-                previous.copy_next(&current);
-                previous.last.clone_from(&current.last);
-                previous.pending_url.clone_from(&current.pending_url);
-                previous == current
-            });
-            if !has_only_run {
-                precondition.check(version)?;
-            }
-            if current.timing == schedule.timing {
-                schedule.copy_next(&current);
-            }
-            schedule.paused = body.paused.unwrap_or(current.paused);
-            schedule.last = current.last;
-            // A concurrent request may have changed the URL.
-            schedule.pending_url.clone_from(&body.url);
-            save(version, &schedule).await?;
-        }
-        saved => saved?,
-    }
+    save(cx.local, &name, precondition, &body, &mut schedule, version).await?;
     if schedule.pending_url.is_some() {
         push.finish_url_change(&name)
             .await
             .map_err(command_problem)?;
     }
-    Ok(Schedule {
+    Ok(render::reply(Schedule {
         secret,
         ..respond(cx.local, push, &name, &body, &schedule, now)
-    })
+    }))
+}
+
+/// Replaces the document that had `version` when `schedule` was derived from it. A conflict may
+/// only mean that the schedule has just run, so the precondition decides whether to try again.
+async fn save(
+    local: &LocalQueues,
+    name: &str,
+    precondition: Precondition,
+    new: &NewSchedule,
+    schedule: &mut StoredSchedule,
+    mut version: u64,
+) -> Result<(), Problem> {
+    let mut attempts = 0;
+    loop {
+        let value = Some(schedule.to_bytes());
+        let result = local
+            .replace_document(DocumentKind::Schedule, name, version, value)
+            .await;
+        if version == 0 || !should_retry(&result, &mut attempts) {
+            return result;
+        }
+        let current;
+        (current, version) = find_matching(local, name, precondition).await?;
+        if current.timing == schedule.timing {
+            schedule.copy_next(&current);
+        }
+        schedule.paused = new.paused.unwrap_or(current.paused);
+        schedule.last = current.last;
+        // A concurrent request may have changed the URL.
+        schedule.pending_url.clone_from(&new.url);
+    }
+}
+
+/// As [`find`], but fails unless the schedule meets the precondition.
+async fn find_matching(
+    local: &LocalQueues,
+    name: &str,
+    precondition: Precondition,
+) -> Result<(StoredSchedule, u64), Problem> {
+    let (schedule, version) = find(local, name).await?;
+    precondition.check(version_of(local, name, &schedule))?;
+    Ok((schedule, version))
+}
+
+/// Counts an attempt to change a schedule's document. Returns whether to make another, because the
+/// scheduler or another request has changed the document first.
+fn should_retry<T>(result: &Result<T, Problem>, attempts: &mut usize) -> bool {
+    *attempts += 1;
+    *attempts < ATTEMPTS_MAX && matches!(result, Err(problem) if problem.code() == Code::Conflict)
 }
 
 /// Checks that there is room for a schedule of this size, unless it exists and so has a `version`.
@@ -268,14 +307,23 @@ pub(crate) async fn delete(
 ) -> Result<(), Problem> {
     let Request {
         path: ScheduleName(name),
+        precondition,
         ..
     } = request;
-    let (schedule, version) = find(cx.local, &name).await?;
     let own_name = schedule_queue_name(&name)?;
-    own_queue::mark(cx.local, &own_name, Some(&schedule)).await?;
-    cx.local
-        .replace_document(DocumentKind::Schedule, &name, version, None)
-        .await?;
+    let mut attempts = 0;
+    let schedule = loop {
+        let (schedule, version) = find_matching(cx.local, &name, precondition).await?;
+        own_queue::mark(cx.local, &own_name, Some(&schedule)).await?;
+        let result = cx
+            .local
+            .replace_document(DocumentKind::Schedule, &name, version, None)
+            .await;
+        if !should_retry(&result, &mut attempts) {
+            result?;
+            break schedule;
+        }
+    };
     if schedule.queue == own_name.as_str() {
         let command = DropQueue {
             tube: own_name,
@@ -292,46 +340,49 @@ pub(crate) async fn delete(
 pub(crate) async fn pause(
     cx: &Context<'_>,
     request: Request<routes::PauseSchedule>,
-) -> Result<Schedule, Problem> {
-    let Request {
-        path: ScheduleName(name),
-        ..
-    } = request;
-    set_paused(cx.local, &name, true).await
+) -> Result<Reply<Schedule>, Problem> {
+    set_paused(cx.local, &request.path.0, request.precondition, true).await
 }
 
 pub(crate) async fn resume(
     cx: &Context<'_>,
     request: Request<routes::ResumeSchedule>,
-) -> Result<Schedule, Problem> {
-    let Request {
-        path: ScheduleName(name),
-        ..
-    } = request;
-    set_paused(cx.local, &name, false).await
+) -> Result<Reply<Schedule>, Problem> {
+    set_paused(cx.local, &request.path.0, request.precondition, false).await
 }
 
-async fn set_paused(local: &LocalQueues, name: &str, paused: bool) -> Result<Schedule, Problem> {
+async fn set_paused(
+    local: &LocalQueues,
+    name: &str,
+    precondition: Precondition,
+    paused: bool,
+) -> Result<Reply<Schedule>, Problem> {
     let push = local.push()?;
     let now = push.unix_time();
-    let (mut schedule, version) = find(local, name).await?;
-    if schedule.paused != paused {
+    let mut attempts = 0;
+    let schedule = loop {
+        let (mut schedule, version) = find_matching(local, name, precondition).await?;
+        if schedule.paused == paused {
+            break schedule;
+        }
         schedule.paused = paused;
         if !paused {
             schedule
                 .skip_until(now, push.zone_rules())
                 .map_err(timing_problem)?;
         }
-        local
-            .replace_document(
-                DocumentKind::Schedule,
-                name,
-                version,
-                Some(schedule.to_bytes()),
-            )
-            .await?;
-    }
-    Ok(render::schedule(local, push, name, &schedule, now))
+        let value = Some(schedule.to_bytes());
+        let result = local
+            .replace_document(DocumentKind::Schedule, name, version, value)
+            .await;
+        if !should_retry(&result, &mut attempts) {
+            result?;
+            break schedule;
+        }
+    };
+    Ok(render::reply(render::schedule(
+        local, push, name, &schedule, now,
+    )))
 }
 
 pub(crate) async fn run(
@@ -340,33 +391,27 @@ pub(crate) async fn run(
 ) -> Result<Run, Problem> {
     let Request {
         path: ScheduleName(name),
+        precondition,
         ..
     } = request;
     let id = lenient_request_id(cx, "run", &name);
-    let mut attempts = 1;
+    let push = cx.local.push()?;
+    let mut attempts = 0;
     let sent = loop {
-        let (mut schedule, mut version) = find(cx.local, &name).await?;
+        let (mut schedule, mut version) = find_matching(cx.local, &name, precondition).await?;
         if schedule.pending_url.is_some() {
-            cx.local
-                .push()?
-                .finish_url_change(&name)
+            push.finish_url_change(&name)
                 .await
                 .map_err(command_problem)?;
-            (schedule, version) = find(cx.local, &name).await?;
+            (schedule, version) = find_matching(cx.local, &name, precondition).await?;
         }
-        match cx
-            .local
-            .push()?
+        // After a conflict, nothing was sent.
+        let result = push
             .run_schedule(&name, version, schedule, id)
             .await
-            .map_err(command_problem)
-        {
-            // The scheduler or an earlier attempt of this request changed the document. Nothing was
-            // sent.
-            Err(problem) if problem.code() == Code::Conflict && attempts < ATTEMPTS_MAX => {
-                attempts += 1
-            }
-            result => break result?,
+            .map_err(command_problem);
+        if !should_retry(&result, &mut attempts) {
+            break result?;
         }
     };
     let job = sent.and_then(|sent| sent.job().ok());

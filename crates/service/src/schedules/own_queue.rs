@@ -9,7 +9,7 @@ use crate::{
     context::Context,
     local::LocalQueues,
     queues::{
-        consumer::{change_consumer, check_origin, new_secret, set_receiver},
+        consumer::{change_consumer, check_origin, earlier_secret, new_secret, set_receiver},
         settings::update,
     },
 };
@@ -119,6 +119,19 @@ pub(super) async fn put(
     Ok(result)
 }
 
+/// Returns the secret that [`put`] has generated in an earlier attempt of this request.
+pub(super) async fn secret_of_earlier_attempt(
+    cx: &Context<'_>,
+    queue: &TubeName,
+) -> Result<Option<String>, Problem> {
+    let candidate = new_secret(cx, "schedule", queue).await?;
+    let stored = cx
+        .local
+        .read_local(|replica| replica.machine.annotations(queue).cloned())?;
+    let annotations = Annotations::read(&stored.unwrap_or_default());
+    Ok(earlier_secret(&annotations, &candidate))
+}
+
 /// Marks a schedule's own queue so that the scheduler deletes it once it is unused. Earlier
 /// releases created these queues without the mark.
 pub(super) async fn mark(
@@ -129,7 +142,7 @@ pub(super) async fn mark(
     if !is_used_by(schedule, own_queue) {
         return Ok(());
     }
-    let marked = change_consumer(local, own_queue, |annotations, _| {
+    let marked = change_consumer(local, own_queue, |annotations, _, _| {
         annotations.of_schedule = true;
         Ok(())
     });

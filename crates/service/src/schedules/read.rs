@@ -98,20 +98,15 @@ async fn list_local(
 pub(crate) async fn show(
     cx: &Context<'_>,
     request: Request<routes::ShowSchedule>,
-) -> Result<Schedule, Problem> {
+) -> Result<Reply<Schedule>, Problem> {
     let Request {
         path: ScheduleName(name),
         ..
     } = request;
     let (schedule, _) = find(cx.local, &name).await?;
     let push = cx.local.push()?;
-    Ok(render::schedule(
-        cx.local,
-        push,
-        &name,
-        &schedule,
-        push.unix_time(),
-    ))
+    let shown = render::schedule(cx.local, push, &name, &schedule, push.unix_time());
+    Ok(render::reply(shown))
 }
 
 pub(crate) async fn count(

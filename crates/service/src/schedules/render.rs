@@ -8,7 +8,10 @@ use trellis_push::{Annotations, LastRun, Push, Schedule as StoredSchedule, Timin
 use trellis_queue::managed::Message;
 use trellis_types::{Priority, TubeName};
 
-use crate::{calendar::format_seconds, local::LocalQueues, queues::status::receiver_error};
+use super::version::version_of;
+use crate::{
+    calendar::format_seconds, context::Reply, local::LocalQueues, queues::status::receiver_error,
+};
 
 /// The number of upcoming run times in a response.
 const NEXT_SHOWN: usize = 5;
@@ -39,6 +42,7 @@ pub(super) fn schedule(
     let shown = shown_body(&body);
     Schedule {
         name: name.to_owned(),
+        version: Some(version_of(local, name, schedule)),
         cron,
         zone,
         at,
@@ -69,6 +73,12 @@ pub(super) fn schedule(
         last_missed: last.map(|last| last.missed).filter(|missed| *missed > 0),
         secret: None,
     }
+}
+
+/// Adds the ETag.
+pub(super) fn reply(schedule: Schedule) -> Reply<Schedule> {
+    let version = schedule.version;
+    Reply::from(schedule).with_version(version)
 }
 
 /// Returns the field `body` of a response, which is required even if the body cannot be embedded.
