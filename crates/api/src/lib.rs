@@ -12,6 +12,7 @@ pub mod causes;
 pub mod cluster;
 pub mod consumer;
 pub mod conversion;
+pub mod copy;
 pub mod delivery;
 pub mod embedding;
 mod error;

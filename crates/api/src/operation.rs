@@ -69,7 +69,7 @@ pub struct Route {
     pub workload: Workload,
     /// Whether `If-Match` and `If-None-Match` apply.
     pub is_conditional: bool,
-    /// Whether the request body has the larger size limit of imports and failure reports.
+    /// Whether the request body has the larger size limit of imports, copies and failure reports.
     pub is_large: bool,
 }
 

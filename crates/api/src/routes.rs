@@ -13,6 +13,7 @@ use crate::{
     cluster::{Cluster, Outgoing},
     consumer::{Consumer, NewConsumer, Rotation},
     conversion::{Conversion, ConversionQuery},
+    copy::{CopiedMessage, MessageEdit},
     delivery::{Pull, PulledMessages, Settle, Settled},
     error::ProblemBody,
     failed_jobs::{FailedJobProgress, FailedJobSelection},
@@ -334,6 +335,19 @@ routes! {
         post "/v1/queues/{queue}/messages/{id}/resend", Admin on Queue at QueueOwner as Command;
         resend_message(tag = "messages", params(QueuePath, MessagePath, IdempotencyKey))
         200 (body = SentMessages)
+    }
+
+    /// Send an edited copy of a message
+    ///
+    /// The original may be in any state, in a plain tube, or in the queue's history, and may have
+    /// up to 1 MiB. The copy has its exact body, key, labels, priority, TTR and SQS attributes,
+    /// apart from the edit. It is never deduplicated. The copy of a dead letter goes to its source
+    /// queue, which needs the `produce` permission. A live original stays unchanged, and a finished
+    /// one counts as resent.
+    CopyMessage((TubeName, String), (), MessageEdit) -> CopiedMessage {
+        post "/v1/queues/{queue}/messages/{id}/copy", Admin on Queue at QueueOwner as Command, is_large;
+        copy_message(tag = "messages", params(QueuePath, MessagePath, IdempotencyKey), request_body = Option<MessageEdit>)
+        200 (body = CopiedMessage)
     }
 
     /// Retry failed jobs

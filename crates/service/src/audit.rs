@@ -7,6 +7,7 @@ use trellis_api::{
     Code, Params, PathParams, Problem, RawRequest, RawResponse,
     bulk::Progress,
     conversion::Conversion,
+    copy::CopiedMessage,
     failed_jobs::FailedJobProgress,
     fields::{message_id, parse_id, parse_json},
     routes::OperationId,
@@ -123,6 +124,11 @@ impl<'a> AuditEntry<'a> {
             && let Some(copy) = sent.messages.first()
         {
             self.describe(&json!({ "copy": copy.id }));
+        }
+        if id == OperationId::CopyMessage
+            && let Ok(copy) = parse_json::<CopiedMessage>(response.body())
+        {
+            self.describe(&json!({ "copy": copy.id, "to": copy.queue }));
         }
         match problem_of(response) {
             // A request for a schedule is tried in one group after another. Groups without the

@@ -1,8 +1,8 @@
 //! What the audit log records about each operation of the API.
 
 use trellis_api::{
-    QueryParams as _, RawRequest, conversion::ConversionQuery, failed_jobs::FailedJobSelection,
-    fields::parse_json, routes::OperationId, schedules::DryRun,
+    QueryParams as _, RawRequest, conversion::ConversionQuery, copy::MessageEdit,
+    failed_jobs::FailedJobSelection, fields::parse_json, routes::OperationId, schedules::DryRun,
 };
 
 /// What the audit log records about one request.
@@ -55,7 +55,15 @@ impl AuditPolicy {
                 CountSource::None,
             ),
             Id::ActOnMessages => logged(
-                Only(&["action", "to", "ids", "all", "in_flight", "selection"]),
+                Only(&[
+                    "action",
+                    "to",
+                    "ids",
+                    "state",
+                    "all",
+                    "in_flight",
+                    "selection",
+                ]),
                 CountSource::Progress,
             ),
             Id::RetryFailedJobs | Id::DismissFailedJobs => {
@@ -81,6 +89,12 @@ impl AuditPolicy {
                     Only(&["cron", "zone", "at", "queue", "paused"]),
                     CountSource::None,
                 )
+            }
+            Id::CopyMessage => {
+                if parse_json::<MessageEdit>(&raw.body).is_ok_and(|body| body.dry_run) {
+                    return None;
+                }
+                logged(LoggedFields::None, CountSource::None)
             }
             Id::ImportMessages | Id::ResendMessage => {
                 logged(LoggedFields::None, CountSource::SentMessages)

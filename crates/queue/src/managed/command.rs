@@ -139,7 +139,7 @@ impl Message {
     }
 
     /// Returns the body without its trailer.
-    pub(crate) fn content(&self) -> &[u8] {
+    pub fn content(&self) -> &[u8] {
         let trailer_bytes = usize::try_from(self.trailer_bytes).unwrap_or(usize::MAX);
         let length = self.body.len().saturating_sub(trailer_bytes);
         self.body.get(..length).unwrap_or_default()

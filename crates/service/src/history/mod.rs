@@ -2,6 +2,7 @@
 //! (ADR 0019).
 
 pub(crate) mod cache;
+pub(crate) mod copy;
 pub(crate) mod identity;
 pub(crate) mod names;
 pub(crate) mod render;

@@ -78,12 +78,7 @@ pub(crate) async fn resend(
     let is_unresolved = stored.record.is_failed_job() && resolution.is_none();
     let calendar = cx.local.read_local(|replica| replica.calendar())?;
     let must_fail = is_past_deadline(&stored.body, calendar.unix_ms(calendar.now));
-    let Some(message) = copy_of(stored) else {
-        let detail = format!(
-            "the body of {id} was not kept, because it was too large or part of a mass deletion"
-        );
-        return Err(Problem::new(Code::NotKept, detail));
-    };
+    let message = copy_of(stored).ok_or_else(|| body_not_kept(&id))?;
     let send = SendCommand {
         tube: queue.clone(),
         idempotency_key,
@@ -102,6 +97,13 @@ pub(crate) async fn resend(
         drop(resolve_id(cx.local, &queue, job, FailureResolution::Resent).await);
     }
     Ok(sent)
+}
+
+pub(super) fn body_not_kept(id: &str) -> Problem {
+    let detail = format!(
+        "the body of {id} was not kept, because it was too large or part of a mass deletion"
+    );
+    Problem::new(Code::NotKept, detail)
 }
 
 /// Builds a copy of a finished message from the history record that was written when it left its

@@ -140,7 +140,7 @@ fn parse_message(message: NewMessage) -> Result<managed::Message, Problem> {
     })
 }
 
-pub(super) fn decode_body(text: &str) -> Result<Bytes, Problem> {
+pub(crate) fn decode_body(text: &str) -> Result<Bytes, Problem> {
     let invalid = |error| Problem::malformed("body_base64", format!("invalid base64: {error}"));
     STANDARD.decode(text).map(Bytes::from).map_err(invalid)
 }

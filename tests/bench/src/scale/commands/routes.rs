@@ -92,6 +92,9 @@ fn entry(id: OperationId) -> Entry {
         ResendMessage => on(Failed, |c| {
             check_accepted(&c.post("queues/{queue}/messages/{id}/resend", "")?)
         }),
+        CopyMessage => on(Failed, |c| {
+            c.send("POST", "queues/{queue}/messages/{id}/copy", large_job())
+        }),
         RetryFailedJobs => on(Failed, |c| resolve(c, "queues/{queue}/failed-jobs/retry")),
         DismissFailedJobs => on(Failed, |c| resolve(c, "queues/{queue}/failed-jobs/dismiss")),
         ListFailureCauses => on(Shared, |c| c.get("queues/{queue}/failed-jobs/causes")),

@@ -6,15 +6,18 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use trellis_types::limits::{self, JOB_MEMORY_BYTES};
+use trellis_types::{
+    JobId, TubeName,
+    limits::{self, JOB_MEMORY_BYTES},
+};
 
 use super::{memory::MemoryPurpose, resolve::DuplicateOf};
 use crate::{
     Feature, Key, Outcome, TubeId,
     machine::Machine,
     managed::{
-        DedupItem, DedupRecord, JsonDialect, ManagedReply, Message, QueueError, SendCommand,
-        SendOutcome,
+        DedupItem, DedupRecord, IdempotencyKey, JsonDialect, ManagedReply, Message, QueueError,
+        SendCommand, SendOutcome,
     },
 };
 
@@ -106,6 +109,14 @@ impl Machine {
             self.dedup_record(self.request_dedup_key(tube, request).0)
                 .is_some()
         })
+    }
+
+    /// Returns the first message that an earlier attempt of a request has sent to this queue.
+    pub fn sent_earlier(&self, name: &TubeName, request: IdempotencyKey) -> Option<JobId> {
+        let (key, fingerprint) = self.request_dedup_key(self.queue_named(name)?, request);
+        let record = self.dedup_record(key)?;
+        let first = record.messages.first()?;
+        (record.fingerprint == fingerprint).then_some(first.job)
     }
 
     /// Adds the attributes that the queue takes from the body. The flag is false if the body lacks

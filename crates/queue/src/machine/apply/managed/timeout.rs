@@ -19,6 +19,12 @@ impl Machine {
         timeout.unwrap_or_default().max(Seconds(1))
     }
 
+    /// Returns the job's own TTR, or `None` if it follows its queue's processing timeout.
+    pub fn own_ttr(&self, id: JobId) -> Option<Seconds> {
+        let ttr = self.jobs.get(id)?.ttr;
+        (ttr != FOLLOWS_QUEUE).then_some(ttr)
+    }
+
     /// Returns the job's own TTR or, if it has none, its queue's processing timeout.
     pub(crate) fn ttr_of(&self, job: &Job) -> Seconds {
         match job.ttr {

@@ -1,0 +1,275 @@
+//! Sending an edited copy of a live or finished message.
+
+use trellis_api::{
+    Code, Problem, Request,
+    copy::{CopiedMessage, MessageEdit},
+    failed_jobs::{DEADLINE_ADVICE, DEADLINE_FIELD},
+    fields::{check_length, message_id, parse_id},
+    history::RESENT_FROM,
+    job::is_past_deadline,
+    routes,
+};
+use trellis_node::{MessageHistory, PinnedBody};
+use trellis_queue::managed::{FailureResolution, Message, MessageView, SendCommand};
+use trellis_types::{JobId, Seconds, TubeName, limits};
+
+use super::{
+    render::coverage,
+    report::amended_exit,
+    resend::{body_not_kept, copy_of},
+};
+use crate::{
+    budget::Permit,
+    context::Context,
+    failed_jobs::resolve::resolve_id,
+    idempotency::request_id,
+    local::{LocalQueues, StateView},
+    messages::{
+        put::insert,
+        render::read_body,
+        send::{check_labels, decode_body, submit},
+    },
+};
+
+/// The largest body that is copied. History keeps no larger one, and its edit fits into a request.
+const BODY_BYTES_MAX: usize = limits::HISTORY_BODY_BYTES_MAX as usize;
+
+/// A copy that has not been sent yet.
+struct Draft {
+    /// The queue or plain tube that will receive it.
+    target: TubeName,
+    message: Message,
+    origin: Origin,
+    /// Covers the memory of the body.
+    _permit: Permit,
+}
+
+/// The state of the original.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Live,
+    Finished,
+    /// A failed job that nobody has retried or dismissed.
+    Unresolved,
+}
+
+pub(crate) async fn copy(
+    cx: &Context<'_>,
+    request: Request<routes::CopyMessage>,
+) -> Result<CopiedMessage, Problem> {
+    let (queue, id) = request.path;
+    let edit = request.body;
+    let job = parse_id("id", &id)?;
+    let id = message_id(job);
+    let idempotency_key = request_id(cx, "copy", &[id.as_bytes(), &cx.raw.body].join(&0))?;
+    let draft = read_original(cx.local, &queue, job).await;
+    let target = draft.as_ref().map_or(&queue, |draft| &draft.target).clone();
+    if target != queue {
+        cx.caller.check_send(target.as_str())?;
+    }
+    let (managed, sent_earlier) = cx.local.read_local(|replica| {
+        let machine = replica.machine;
+        let sent = idempotency_key.and_then(|key| machine.sent_earlier(&target, key));
+        (machine.is_queue(&target), sent)
+    })?;
+    let respond = |id: Option<String>| CopiedMessage {
+        queue: target.to_string(),
+        managed,
+        id,
+    };
+    // A retry must return its copy even if the original has gone since.
+    if let Some(copy) = sent_earlier {
+        return Ok(respond(Some(message_id(copy))));
+    }
+    let mut draft = draft?;
+    if !managed && target != queue {
+        let detail = format!(
+            "{id} is a dead letter of the queue {target}, which has been deleted: create that queue again"
+        );
+        return Err(Problem::new(Code::QueueNotFound, detail));
+    }
+    if let Some(text) = &edit.body_base64 {
+        replace_body(cx.local, &mut draft, managed, &decode_body(text)?)?;
+    }
+    edit_attributes(&mut draft, &edit, &id)?;
+    let message = draft.message;
+    if !managed && (message.key.is_some() || !message.labels.is_empty()) {
+        return Err(Problem::plain_tube(target.as_str()));
+    }
+    if edit.dry_run {
+        let read = |replica: &StateView<'_>| replica.machine.send_error(&target, &message);
+        return match cx.local.read_local(read)? {
+            Some(error) if managed => Err(cx.local.send_problem(&target, &message, error)),
+            _ => Ok(respond(None)),
+        };
+    }
+    let calendar = cx.local.read_local(|replica| replica.calendar())?;
+    if is_past_deadline(message.content(), calendar.unix_ms(calendar.now)) {
+        let detail = format!("cannot send a copy of {id}: {DEADLINE_ADVICE}");
+        return Err(Problem::new(Code::NotKept, detail).with_field(DEADLINE_FIELD));
+    }
+    if !managed {
+        let body = message.body.slice_ref(message.content());
+        let delay = Seconds(edit.delay_s.unwrap_or(0));
+        // Only the messages of a queue can lack a TTR of their own.
+        let ttr = message.ttr.unwrap_or(Seconds(60));
+        let copy = insert(cx, target.clone(), message.priority, delay, ttr, body).await?;
+        return Ok(respond(Some(message_id(copy))));
+    }
+    let send = SendCommand {
+        tube: target.clone(),
+        idempotency_key,
+        messages: vec![message],
+    };
+    let mut sent = submit(cx.local, send).await?;
+    if draft.origin == Origin::Unresolved {
+        // The copy exists, so the request has succeeded. If this fails, the leader's background
+        // check (`failed_jobs::review`) resolves the original later.
+        drop(resolve_id(cx.local, &queue, job, FailureResolution::Resent).await);
+    }
+    Ok(respond(sent.messages.pop().and_then(|copy| copy.id)))
+}
+
+/// Returns an unedited copy of a message, dead letter or finished message of `queue`.
+async fn read_original(
+    local: &LocalQueues,
+    queue: &TubeName,
+    job: JobId,
+) -> Result<Draft, Problem> {
+    let name = queue.clone();
+    let read_live = move |replica: &StateView<'_>| {
+        replica.machine.tube_id(&name)?;
+        let view = replica.message(job).filter(|view| view.belongs_to(&name));
+        Some(view.map(|view| (replica.body(&view), replica.machine.own_ttr(job), view)))
+    };
+    match local.read_queue(queue, read_live).await? {
+        Some((body, ttr, view)) => copy_of_live(local, view, body, ttr).await,
+        None => copy_of_finished(local, queue, job).await,
+    }
+}
+
+async fn copy_of_live(
+    local: &LocalQueues,
+    view: MessageView,
+    body: PinnedBody,
+    ttr: Option<Seconds>,
+) -> Result<Draft, Problem> {
+    let bytes = body.bytes() as usize;
+    if bytes > BODY_BYTES_MAX {
+        let id = message_id(view.job);
+        let detail = format!("{id} has {bytes} bytes; the limit for a copy is {BODY_BYTES_MAX}");
+        return Err(Problem::new(Code::TooLarge, detail));
+    }
+    let permit = local
+        .reserve_memory(view.queue.as_str(), view.body_bytes as usize)
+        .await?;
+    let stored = read_body(body.without_trailer(0)).await?;
+    Ok(Draft {
+        target: view.dead_letter.map_or(view.queue, |source| source.queue),
+        message: Message {
+            key: view.key,
+            labels: view.labels,
+            trailer_bytes: view.trailer_bytes,
+            ttr,
+            is_copy: true,
+            ..Message::new(stored, view.priority, 0)
+        },
+        origin: Origin::Live,
+        _permit: permit,
+    })
+}
+
+async fn copy_of_finished(
+    local: &LocalQueues,
+    queue: &TubeName,
+    job: JobId,
+) -> Result<Draft, Problem> {
+    let name = queue.clone();
+    let read_state = move |replica: &StateView<'_>| {
+        let covered = coverage(&name, replica.machine.history(&name), replica.calendar());
+        (replica.machine.history_segments(&name), covered.summary)
+    };
+    let read = move |(segments, covered): (Vec<_>, String), reader: &MessageHistory| {
+        Ok((amended_exit(reader, &segments, job)?, covered))
+    };
+    let (found, covered) = local.read_history(read_state, read).await?;
+    let id = message_id(job);
+    let Some((stored, resolution)) = found else {
+        let detail = format!("{id} is neither in {queue} nor in its history: {covered}");
+        return Err(Problem::new(Code::NotKept, detail));
+    };
+    let origin = if stored.record.is_failed_job() && resolution.is_none() {
+        Origin::Unresolved
+    } else {
+        Origin::Finished
+    };
+    Ok(Draft {
+        target: queue.clone(),
+        message: copy_of(stored).ok_or_else(|| body_not_kept(&id))?,
+        origin,
+        _permit: Permit::default(),
+    })
+}
+
+fn replace_body(
+    local: &LocalQueues,
+    draft: &mut Draft,
+    is_managed: bool,
+    body: &[u8],
+) -> Result<(), Problem> {
+    let target = &draft.target;
+    let message = &mut draft.message;
+    let old_bytes = message.content().len();
+    let limit = if is_managed {
+        limits::MESSAGE_BODY_BYTES_MAX
+    } else {
+        local.node()?.data_plane().settings().body_bytes_max as usize
+    };
+    // The original may have arrived through a protocol with a higher limit.
+    let limit = limit.max(old_bytes).min(BODY_BYTES_MAX);
+    if body.len() > limit {
+        let detail = format!("the body has {} bytes; the limit is {limit}", body.len());
+        return Err(Problem::new(Code::TooLarge, detail).with_field("body_base64"));
+    }
+    let rule = local.read_local(|replica| {
+        let (config, _) = replica.machine.settings(target)?;
+        Some((
+            config.policy.from_body.clone()?,
+            replica.machine.json_dialect(),
+        ))
+    })?;
+    // The queue fills in only what a message lacks. Without this, a job that is edited from order 1
+    // to order 2 would keep the key 1, and could run beside another job of order 2.
+    if let Some((rule, dialect)) = rule {
+        let derived = rule.read(message.content(), dialect);
+        if message.key == derived.key {
+            message.key = None;
+        }
+        message
+            .labels
+            .retain(|label| !derived.labels.contains(label));
+    }
+    message.body = [body, &message.body[old_bytes..]].concat().into();
+    Ok(())
+}
+
+fn edit_attributes(draft: &mut Draft, edit: &MessageEdit, id: &str) -> Result<(), Problem> {
+    let message = &mut draft.message;
+    message.delay_ms = u64::from(edit.delay_s.unwrap_or(0)) * 1_000;
+    if let Some(key) = &edit.key {
+        check_length("key", key, 0..=limits::KEY_BYTES_MAX)?;
+        message.key = (!key.is_empty()).then(|| key.clone());
+    }
+    if let Some(labels) = &edit.labels {
+        message.labels = check_labels(labels.clone())?;
+        // As in a resend, this label is left out if it does not fit.
+        let mut marked = labels.clone();
+        marked.insert(RESENT_FROM.to_owned(), id.to_owned());
+        if draft.origin != Origin::Live
+            && let Ok(marked) = check_labels(marked)
+        {
+            message.labels = marked;
+        }
+    }
+    Ok(())
+}
