@@ -81,6 +81,15 @@ pub struct Action {
     )]
     #[schema(value_type = Vec<MessageIdSchema>, inline, required = false, max_items = 250)]
     pub ids: Option<Vec<String>>,
+    /// For `ids`: skip the messages that are not in this state. The queue's messages in its
+    /// dead-letter queue are `dead`.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = MessageState, required = false)]
+    pub state: Option<MessageState>,
     /// All dead messages, for `retry` and `redrive`.
     #[serde(default)]
     pub all: bool,
@@ -180,6 +189,8 @@ impl Skipped {
 pub enum SkipReason {
     /// The queue has no such message.
     NotFound,
+    /// It is not in the `state` that the request names.
+    OtherState,
     /// A worker holds it.
     InFlight,
     /// It is a dead letter, and a worker of its dead-letter queue holds it.

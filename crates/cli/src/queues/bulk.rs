@@ -429,6 +429,7 @@ impl BulkAction<'_> {
             action: self.verb,
             selection,
             ids,
+            state: None,
             all: false,
             to: self.target.map(str::to_owned),
             in_flight: self.in_flight,

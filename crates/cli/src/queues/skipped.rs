@@ -125,7 +125,7 @@ fn explanation(entry: &Skipped, verb: Verb, queue: &str) -> String {
             "the source queue {source} does not exist; create it, or use `trellis queues move`"
         ),
         SkipReason::InTarget => "already in the target queue".to_owned(),
-        SkipReason::Changed => "changed in the meantime".to_owned(),
+        SkipReason::OtherState | SkipReason::Changed => "changed in the meantime".to_owned(),
         SkipReason::Unknown => "not eligible".to_owned(),
     }
 }

@@ -19,7 +19,7 @@ use trellis_types::{JobId, TubeName, limits};
 
 use super::{
     selections::Selection,
-    skipped::{remove_skipped, skipped_for},
+    skipped::{one_message, remove_skipped, skipped_for},
 };
 use crate::{
     context::Context,
@@ -69,10 +69,15 @@ pub(crate) async fn act(
         .ids
         .as_ref()
         .filter(|ids| !(ids.is_empty() && has_other_choice));
+    if body.state.is_some() && ids.is_none() {
+        let detail = "`state` applies only to `ids`";
+        return Err(Problem::contradiction("state", detail));
+    }
     let mut selection = match (&body.selection, ids, body.all) {
         (Some(text), None, false) => Selection::parse(cx.local, text, &queue)?,
         (None, Some(ids), false) => {
-            return act_on_ids(cx.local, &queue, ids, action).await;
+            let phase = body.state.map(Phase::from);
+            return act_on_ids(cx.local, &queue, ids, phase, action).await;
         }
         (None, None, true) if matches!(body.action, Verb::Retry | Verb::Redrive) => {
             Selection::of_dead(cx.local, &queue, body.action == Verb::Redrive).await?
@@ -126,6 +131,7 @@ async fn act_on_ids(
     local: &LocalQueues,
     queue: &TubeName,
     ids: &[String],
+    phase: Option<Phase>,
     action: BulkOperation,
 ) -> Result<Progress, Problem> {
     let (count, max) = (ids.len(), limits::BULK_MESSAGES_MAX);
@@ -142,6 +148,10 @@ async fn act_on_ids(
         let mut eligible = Vec::new();
         let mut skipped = Vec::new();
         for &job in &jobs {
+            if phase.is_some_and(|phase| is_in_other_phase(replica, &name, job, phase)) {
+                one_message(SkipReason::OtherState, None, job).add_to(&mut skipped);
+                continue;
+            }
             match replica.machine.bulk_obstacle(&name, job, &checked_action) {
                 Some(obstacle) => skipped_for(obstacle, job).add_to(&mut skipped),
                 None => eligible.push(job),
@@ -151,7 +161,7 @@ async fn act_on_ids(
     };
     let (eligible, mut skipped, cutoff) = local.read_queue(queue, read).await?;
     let expected = eligible.len() as u64;
-    let done = execute(local, queue, eligible, None, cutoff, &action).await?;
+    let done = execute(local, queue, eligible, phase, cutoff, &action).await?;
     Skipped::counted(SkipReason::Changed, expected.saturating_sub(done)).add_to(&mut skipped);
     Ok(Progress {
         done,
@@ -159,6 +169,15 @@ async fn act_on_ids(
         selection: None,
         skipped,
     })
+}
+
+/// Whether a message or dead letter of `queue` is not in `phase`, as the queue's lists show it.
+fn is_in_other_phase(replica: &StateView<'_>, queue: &TubeName, job: JobId, phase: Phase) -> bool {
+    match replica.machine.message(job) {
+        Some(view) if view.queue == *queue => view.phase != phase,
+        Some(view) => view.belongs_to(queue) && phase != Phase::Dead,
+        None => false,
+    }
 }
 
 async fn execute(

@@ -55,7 +55,7 @@ pub(super) fn skipped_for(obstacle: BulkObstacle, job: JobId) -> Skipped {
     one_message(reason, source, job)
 }
 
-fn one_message(reason: SkipReason, source: Option<TubeName>, job: JobId) -> Skipped {
+pub(super) fn one_message(reason: SkipReason, source: Option<TubeName>, job: JobId) -> Skipped {
     Skipped {
         reason,
         source: source.map(|name| name.to_string()),

@@ -143,6 +143,7 @@ fn import_batch(
         action: Verb::Delete,
         selection: None,
         ids: Some(ids.clone()),
+        state: None,
         all: false,
         to: None,
         in_flight: false,

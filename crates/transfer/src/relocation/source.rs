@@ -482,6 +482,7 @@ fn delete_batch(remote: &Remote, batch: &[(&TubeName, JobId)]) -> Result<u64, Fa
         action: Verb::Delete,
         selection: None,
         ids: Some(batch.iter().map(|(_, job)| message_id(*job)).collect()),
+        state: None,
         all: false,
         to: None,
         in_flight: false,
