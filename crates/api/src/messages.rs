@@ -17,7 +17,7 @@ use crate::{
     workers::Worker,
 };
 
-/// Lists and searches omit bodies that are longer than this.
+/// Lists and searches omit bodies that are longer than this, unless the encoding is base64.
 const LISTED_BODY_BYTES_MAX: usize = 4 * 1_024;
 
 /// A message. Fields that do not apply are omitted.
@@ -66,7 +66,7 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub body_base64: Option<String>,
-    /// The size of the body. Lists omit bodies over 4 KiB.
+    /// The size of the body. Lists omit bodies over 4 KiB, unless `encoding` is `base64`.
     pub body_bytes: u32,
     /// The number of deliveries, including this one.
     pub attempt: u32,
@@ -135,11 +135,11 @@ pub struct Message {
 
 impl Message {
     /// As [`Self::set_content`], for a list: it adds the name and a summary of the arguments, and
-    /// omits a long body.
+    /// omits a long body unless `encoding` asks for exact bytes.
     pub fn set_summary(&mut self, body: &[u8], trailer: &[u8], encoding: Encoding) {
         self.name = job::name_of(body);
         self.arguments_summary = job::arguments_summary_of(body);
-        if body.len() + trailer.len() <= LISTED_BODY_BYTES_MAX {
+        if encoding == Encoding::Base64 || body.len() + trailer.len() <= LISTED_BODY_BYTES_MAX {
             self.set_content(body, trailer, encoding);
         }
     }
@@ -215,7 +215,8 @@ impl Encoding {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct BodyFormat {
-    /// `base64` returns the exact bytes of every body in `body_base64`.
+    /// `base64` returns the exact bytes of every body in `body_base64`. A list then includes long
+    /// bodies too, and may have shorter pages.
     #[serde(default, skip_serializing_if = "Encoding::is_auto")]
     #[param(required = false, inline)]
     pub encoding: Encoding,

@@ -511,7 +511,7 @@ pub struct PageArgs {
     #[arg(long, value_name = "N", default_value_t = 20,
           value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
-    /// List all results. With --json, this or a --limit above 100 also includes long bodies.
+    /// List all results. With --json, this or a --limit above 100 fails if a body is missing.
     #[arg(long, conflicts_with = "limit")]
     pub all: bool,
     /// Cursor of the next page, printed on the last line of the previous page.

@@ -8,6 +8,7 @@ use trellis_types::{QueuePattern, TubeName};
 
 use super::{
     pages::Extent,
+    saving::add_long_bodies,
     search::{find, restrict_to_job},
 };
 use crate::{
@@ -62,7 +63,7 @@ fn find_one(client: &Client, pattern: &str, job: &str) -> Result<Message, Failur
     let mut found = results.messages;
     let is_shared = found.iter().any(|other| other.id != found[0].id);
     if is_shared {
-        extent.add_long_bodies(client, &mut found)?;
+        add_long_bodies(client, &mut found)?;
         found.retain(|message| {
             results.next.is_none() && framework_id(message).as_deref() == Some(job)
         });

@@ -14,6 +14,7 @@ use super::{
     dead_letter_stage::Stage,
     hints::{mention_failed_jobs, suggest_names},
     pages::{Extent, read_pages},
+    saving::{complete_bodies, encoding_for, require_complete},
     search::print_results,
     tables::{dead_letter_table, message_table},
 };
@@ -43,7 +44,7 @@ pub fn list(
             filter: conditions.clone(),
             cursor,
             limit,
-            ..MessageQuery::default()
+            encoding: encoding_for(common),
         };
         client
             .call(&ListMessages::request(name.clone(), ()).with_query(query))?
@@ -70,9 +71,10 @@ pub fn list(
 }
 
 fn print_json(client: &Client, mut found: Messages, page: &PageArgs) -> Result<(), Failure> {
-    Extent::of(page).add_long_bodies(client, &mut found.messages)?;
+    let extent = Extent::of(page);
+    complete_bodies(client, extent, &mut found.messages)?;
     print(&(serde_json::to_string(&found).unwrap_or_default() + "\n"));
-    Ok(())
+    require_complete(client, extent, &found.messages)
 }
 
 /// Runs `trellis queues dead-letters`.
@@ -105,6 +107,7 @@ fn print_dead_letters(
             filter: filter.clone(),
             cursor,
             limit,
+            encoding: encoding_for(common),
             ..MessageQuery::default()
         };
         let response = if stage == Stage::Own {

@@ -22,6 +22,7 @@ mod pages;
 mod patterns;
 mod resend;
 mod retry;
+mod saving;
 mod search;
 mod send;
 mod series;

@@ -2,15 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use trellis_api::{
-    Operation as _,
-    messages::{Message, Messages},
-    routes::ShowTimeline,
-    search::PAGE_SIZE_MAX,
-};
+use trellis_api::{messages::Messages, search::PAGE_SIZE_MAX};
 
 use super::args::PageArgs;
-use crate::{client::Client, exit::Failure};
+use crate::exit::Failure;
 
 /// After this time, a listing without `--all` prints the results so far and a cursor.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -49,24 +44,9 @@ impl Extent {
         Some(self.limit.min(PAGE_SIZE_MAX))
     }
 
-    /// Adds the bodies that the API omits from lists, if the listing is long enough to be meant for
-    /// saving them.
-    pub(super) fn add_long_bodies(
-        self,
-        client: &Client,
-        messages: &mut [Message],
-    ) -> Result<(), Failure> {
-        for message in messages {
-            let has_body = message.body.is_some() || message.body_base64.is_some();
-            let is_kept = message.finished.as_ref().is_none_or(|exit| exit.has_body);
-            if self.limit > PAGE_SIZE_MAX && is_kept && !has_body {
-                let request = ShowTimeline::request(message.id.clone(), ());
-                let full = client.call(&request)?.parse()?.message.unwrap_or_default();
-                (message.body, message.body_base64) = (full.body, full.body_base64);
-                message.attributes = full.attributes;
-            }
-        }
-        Ok(())
+    /// Whether the listing is long enough to be meant for saving its messages.
+    pub(super) fn is_for_saving(self) -> bool {
+        self.limit > PAGE_SIZE_MAX
     }
 }
 

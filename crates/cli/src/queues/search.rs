@@ -19,6 +19,7 @@ use super::{
     hints::{mention_other_failures, suggest_names},
     pages::Extent,
     patterns::{Holders, Scope, all_queues},
+    saving::{complete_bodies, encoding_for, require_complete},
     tables::{failed_job_table, message_table},
 };
 use crate::{
@@ -145,6 +146,7 @@ pub(super) fn print_results(
 ) -> Result<(), Failure> {
     let (client, extent) = (common.connect()?, Extent::of(page));
     query.list.cursor.clone_from(&page.cursor);
+    query.list.encoding = encoding_for(common);
     let is_live_only = query.list.state.is_some();
     let lists_failed_jobs = query.only_unresolved;
     let table_of = if lists_failed_jobs {
@@ -153,11 +155,11 @@ pub(super) fn print_results(
         message_table
     };
     let job_name = query.list.filter.name.clone();
-    let (json, text, is_empty) = match QueuePattern::new(name) {
+    let (json, text, messages) = match QueuePattern::new(name) {
         QueuePattern::Exact(_) => {
             let mut found = search_queue(&client, name, query, extent)?;
             if common.json {
-                extent.add_long_bodies(&client, &mut found.messages)?;
+                complete_bodies(&client, extent, &mut found.messages)?;
             }
             let table = (!found.messages.is_empty()).then(|| table_of(&found.messages));
             let coverage = format!("{}\n", found.history.summary);
@@ -168,16 +170,12 @@ pub(super) fn print_results(
                 &coverage,
                 found.next.as_deref(),
             );
-            (
-                serde_json::to_string(&found),
-                text,
-                found.messages.is_empty(),
-            )
+            (serde_json::to_string(&found), text, found.messages)
         }
         QueuePattern::Prefix(prefix) => {
             let mut found = search_queues(&client, prefix, query, extent)?;
             if common.json {
-                extent.add_long_bodies(&client, &mut found.messages)?;
+                complete_bodies(&client, extent, &mut found.messages)?;
             }
             let tables = found
                 .messages
@@ -199,23 +197,19 @@ pub(super) fn print_results(
                 &coverage,
                 found.next.as_deref(),
             );
-            (
-                serde_json::to_string(&found),
-                text,
-                found.messages.is_empty(),
-            )
+            (serde_json::to_string(&found), text, found.messages)
         }
     };
     // The results are serialized directly, because a `Value` would round long numbers in a body.
-    print(&if common.json {
-        json.unwrap_or_default() + "\n"
-    } else {
-        text
-    });
-    if lists_failed_jobs && !common.json {
+    if common.json {
+        print(&(json.unwrap_or_default() + "\n"));
+        return require_complete(&client, extent, &messages);
+    }
+    print(&text);
+    if lists_failed_jobs {
         mention_other_failures(&client, name);
     }
-    if is_empty && !common.json {
+    if messages.is_empty() {
         suggest_names(&client, name, job_name.as_deref(), is_name_for);
     }
     Ok(())

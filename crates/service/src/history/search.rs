@@ -21,13 +21,17 @@ use super::{
     report::{amend_from_history, last_exit},
 };
 use crate::{
+    budget::Permit,
     calendar::Calendar,
-    context::Context,
+    context::{Context, Reply},
     local::{LocalQueues, StateView},
     messages::{
         self,
         render::summarize,
-        scan::{READ_BYTES_MAX, SEEK_COST_BYTES, read_cost, within_read_limit},
+        scan::{
+            READ_BYTES_MAX, SEEK_COST_BYTES, listed_bytes, page_bytes_max, read_cost, reserve_page,
+            stored_bytes, within_read_limit,
+        },
         search::{EXAMINED_MAX, SearchPosition, is_left_to_source, search as search_state},
     },
 };
@@ -76,6 +80,11 @@ struct Page {
     examined: usize,
     skipped_without_body: usize,
     bytes: usize,
+    /// The total [`listed_bytes`] of `messages`.
+    listed_bytes: usize,
+    listed_bytes_max: usize,
+    /// Covers the memory of long bodies in `messages`.
+    permit: Permit,
     next: Option<SearchCursor>,
 }
 
@@ -84,12 +93,14 @@ impl Page {
         self.messages.len() >= self.limit
             || self.examined >= REQUEST_EXAMINED_MAX
             || self.bytes >= READ_BYTES_MAX
+            || self.listed_bytes >= self.listed_bytes_max
     }
 
     /// Adds a message. One that changes its state during the search may be found twice, and then
     /// replaces its earlier entry.
     fn add(&mut self, message: Message) {
         self.messages.retain(|existing| existing.id != message.id);
+        self.listed_bytes += listed_bytes(&message);
         self.messages.push(message);
     }
 }
@@ -105,7 +116,7 @@ struct Candidates {
 pub(crate) async fn search(
     cx: &Context<'_>,
     request: Request<routes::SearchMessages>,
-) -> Result<SearchResults, Problem> {
+) -> Result<Reply<SearchResults>, Problem> {
     let Request {
         path: queue, query, ..
     } = request;
@@ -116,6 +127,9 @@ pub(crate) async fn search(
         examined: 0,
         skipped_without_body: 0,
         bytes: 0,
+        listed_bytes: 0,
+        listed_bytes_max: page_bytes_max(query.list.encoding),
+        permit: Permit::default(),
         next: cursor.or(Some(SearchCursor::Live(0, SearchPosition::default()))),
     };
     let local = cx.local.clone();
@@ -157,6 +171,10 @@ pub(crate) async fn search(
             };
 
             page = cx.local.read_history(read_state, read).await?;
+            // The size of a record is not known before it is read, but history keeps no large body.
+            let encoding = search.query.list.encoding;
+            page.permit =
+                reserve_page(cx.local, &search.queue, encoding, page.listed_bytes).await?;
         }
     }
     // The coverage is read last, so that it reflects segments that were deleted during the search.
@@ -169,13 +187,14 @@ pub(crate) async fn search(
             search.calendar,
         ))
     })?;
-    Ok(SearchResults {
+    let results = SearchResults {
         messages: page.messages,
         next: page.next.map(|next| next.to_string()),
         examined: page.examined,
         without_body: page.skipped_without_body,
         history: history.ok_or_else(|| Problem::no_queue(queue.as_str()))?,
-    })
+    };
+    Ok(Reply::from(results).with_permit(page.permit))
 }
 
 /// Returns the period between two RFC 3339 times, in milliseconds since 1970.
@@ -234,8 +253,14 @@ impl Search {
         page.examined += found.examined;
         page.next = Some(found.next);
         page.bytes += read_cost(&found.messages);
+        let bytes = stored_bytes(&found.messages);
+        let permit = reserve_page(&self.local, &self.queue, list.encoding, bytes).await?;
         for message in summarize(&self.local, found.messages, &list.filter, list.encoding).await? {
             page.add(message);
+        }
+        // A page with room has no long body, and must not wait for a permit while it holds one.
+        if page.is_full() {
+            page.permit = permit;
         }
         Ok(())
     }
@@ -271,11 +296,12 @@ impl Search {
             examined = usize::from(view.is_some());
             views.extend(view.filter(|view| matches(view) && self.query.includes(state_of(view))));
         } else {
+            let bytes_max = page_bytes_max(self.query.list.encoding);
             let states = STATES.into_iter().enumerate().skip(first_state);
             for (index, state) in states.filter(|(_, state)| self.query.includes(*state)) {
                 let bounds = (limit - views.len(), EXAMINED_MAX - examined);
                 let start = std::mem::take(&mut position);
-                let found = within_read_limit(bounds, |bounds| {
+                let found = within_read_limit(bounds, bytes_max, |bounds| {
                     search_state(replica, queue, state, start, bounds, matches)
                 })?;
                 views.extend(found.messages);

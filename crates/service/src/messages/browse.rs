@@ -13,7 +13,7 @@ use trellis_types::{Timestamp, TubeName};
 
 use super::{
     render,
-    scan::{READ_BYTES_MAX, Scan},
+    scan::{READ_BYTES_MAX, Scan, listed_bytes, page_bytes_max, reserve_page, stored_bytes},
     search::EXAMINED_MAX,
 };
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
 pub(crate) async fn list(
     cx: &Context<'_>,
     request: Request<routes::ListMessages>,
-) -> Result<Messages, Problem> {
+) -> Result<Reply<Messages>, Problem> {
     let state = request.query.state.unwrap_or(MessageState::Ready);
     list_page(cx.local, request.path, state, request.query).await
 }
@@ -32,7 +32,7 @@ pub(crate) async fn list(
 pub(crate) async fn dead_letters(
     cx: &Context<'_>,
     request: Request<routes::ListDeadLetters>,
-) -> Result<Messages, Problem> {
+) -> Result<Reply<Messages>, Problem> {
     list_page(cx.local, request.path, MessageState::Dead, request.query.0).await
 }
 
@@ -41,28 +41,34 @@ async fn list_page(
     queue: TubeName,
     state: MessageState,
     query: MessageQuery,
-) -> Result<Messages, Problem> {
+) -> Result<Reply<Messages>, Problem> {
     let cursor = query.cursor.as_deref().map(str::parse).transpose()?;
     let (filter, limit) = (&query.filter, query.limit.unwrap_or(PAGE_SIZE_MAX));
     let mut scan = Scan::start(local, &queue, state).await?;
     scan.next = cursor.or(scan.next);
+    scan.page_bytes_max = page_bytes_max(query.encoding);
     let mut messages = Vec::new();
     loop {
         let wanted = limit - messages.len();
         let page = scan
             .next_page(filter, (wanted, EXAMINED_MAX - scan.examined))
             .await?;
+        let bytes = stored_bytes(&page);
+        let permit = reserve_page(local, &queue, query.encoding, bytes).await?;
         let listed = render_listed(local, &queue, page, Some(state), scan.now)?;
         messages.extend(render::summarize(local, listed, filter, query.encoding).await?);
         // Only a filter on bodies leaves room after the first read.
-        let has_room =
-            messages.len() < limit && scan.examined < EXAMINED_MAX && scan.bytes < READ_BYTES_MAX;
+        let has_room = messages.len() < limit
+            && scan.examined < EXAMINED_MAX
+            && scan.bytes < READ_BYTES_MAX
+            && messages.iter().map(listed_bytes).sum::<usize>() < scan.page_bytes_max;
         if scan.next.is_none() || !has_room || !filter.needs_body() {
-            return Ok(Messages {
+            let page = Messages {
                 messages,
                 next: scan.next.map(|next| next.to_string()),
                 examined: scan.examined,
-            });
+            };
+            return Ok(Reply::from(page).with_permit(permit));
         }
     }
 }

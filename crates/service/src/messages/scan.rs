@@ -2,13 +2,21 @@
 
 use std::{io, sync::Arc};
 
-use trellis_api::{Problem, job, messages::MessageState, search::Filter};
+use trellis_api::{
+    Problem, job,
+    messages::{Encoding, Message, MessageState},
+    search::Filter,
+};
 use trellis_node::PinnedBody;
 use trellis_queue::managed::MessageView;
 use trellis_types::{Timestamp, TubeName};
 
 use super::search::{SearchPage, SearchPosition, is_left_to_source, search};
-use crate::{history::cache::KnownNames, local::LocalQueues};
+use crate::{
+    budget::{PAGE_BYTES, Permit},
+    history::cache::KnownNames,
+    local::LocalQueues,
+};
 
 /// The maximum number of message bodies that a scan pins (protects from deletion) in one read of
 /// the state machine.
@@ -32,6 +40,8 @@ pub(crate) struct Scan<'a> {
     pub(crate) examined: usize,
     /// The total [`read_cost`] of the bodies returned so far.
     pub(crate) bytes: usize,
+    /// A page ends with the body that brings it to this size.
+    pub(crate) page_bytes_max: usize,
 }
 
 impl<'a> Scan<'a> {
@@ -49,6 +59,7 @@ impl<'a> Scan<'a> {
             next: Some(SearchPosition::default()),
             examined: 0,
             bytes: 0,
+            page_bytes_max: READ_BYTES_MAX,
         })
     }
 
@@ -63,12 +74,13 @@ impl<'a> Scan<'a> {
             return Ok(Vec::new());
         };
         let (queue, state, filter) = (self.queue.clone(), self.state, filter.clone());
+        let bytes_max = self.page_bytes_max;
         let read = self.local.read_page_after(self.now, move |replica| {
             let matches = |view: &MessageView| {
                 filter.matches(view, replica.now)
                     && !is_left_to_source(replica, &queue, &filter, view)
             };
-            let found = within_read_limit(bounds, |bounds| {
+            let found = within_read_limit(bounds, bytes_max, |bounds| {
                 search(replica, &queue, state, position, bounds, matches)
             })?;
             Some((
@@ -90,22 +102,55 @@ impl<'a> Scan<'a> {
 
 /// Returns the cost of reading these bodies, in bytes that count toward [`READ_BYTES_MAX`].
 pub(crate) fn read_cost<T>(items: &[(T, PinnedBody)]) -> usize {
-    items
-        .iter()
-        .map(|(_, body)| body.stored_bytes() as usize + SEEK_COST_BYTES)
-        .sum()
+    stored_bytes(items) + items.len() * SEEK_COST_BYTES
 }
 
-/// Calls `find` for a page whose bodies will be loaded. If they exceed [`READ_BYTES_MAX`], repeats
-/// the search with a lower limit, so that the page ends with the body that has exceeded it.
+/// Returns the size of the bodies at which a page of a list or search ends. A page in base64 has
+/// whole bodies, so it must end much earlier than one that omits the long ones.
+pub(crate) fn page_bytes_max(encoding: Encoding) -> usize {
+    match encoding {
+        Encoding::Auto => READ_BYTES_MAX,
+        Encoding::Base64 => PAGE_BYTES,
+    }
+}
+
+/// Returns what a listed message counts toward [`page_bytes_max`].
+pub(crate) fn listed_bytes(message: &Message) -> usize {
+    let attributes = message.attributes.values();
+    let attribute_bytes: usize = attributes.map(|attribute| attribute.value.len()).sum();
+    message.body_base64.as_ref().map_or(0, String::len) + attribute_bytes
+}
+
+/// Returns the total size of these bodies.
+pub(crate) fn stored_bytes<T>(items: &[(T, PinnedBody)]) -> usize {
+    let bodies = items.iter().map(|(_, body)| body);
+    bodies.map(|body| body.stored_bytes() as usize).sum()
+}
+
+/// Reserves memory for a page with `bytes` of bodies, if it will have them whole.
+pub(crate) async fn reserve_page(
+    local: &LocalQueues,
+    queue: &TubeName,
+    encoding: Encoding,
+    bytes: usize,
+) -> Result<Permit, Problem> {
+    match encoding {
+        Encoding::Auto => Ok(Permit::default()),
+        Encoding::Base64 => local.reserve_list_memory(queue.as_str(), bytes).await,
+    }
+}
+
+/// Calls `find` for a page whose bodies will be loaded. If they exceed `bytes_max`, repeats the
+/// search with a lower limit, so that the page ends with the body that has exceeded it.
 pub(crate) fn within_read_limit(
     (limit, examined_max): (usize, usize),
+    bytes_max: usize,
     find: impl Fn((usize, usize)) -> Option<SearchPage>,
 ) -> Option<SearchPage> {
     let page = find((limit, examined_max))?;
     let mut bytes = 0;
     for (index, view) in page.messages.iter().enumerate() {
-        if bytes >= READ_BYTES_MAX {
+        if bytes >= bytes_max {
             return find((index, examined_max));
         }
         bytes += view.body_bytes as usize;

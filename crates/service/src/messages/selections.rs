@@ -27,7 +27,7 @@ use trellis_types::{Timestamp, TubeName};
 use super::{
     browse::render_listed,
     render::summarize,
-    scan::{BODIES_PER_READ, examine_bodies, within_read_limit},
+    scan::{BODIES_PER_READ, READ_BYTES_MAX, examine_bodies, within_read_limit},
     search::{EXAMINED_MAX, SearchPage, SearchPosition, is_left_to_source, search, search_keyed},
 };
 use crate::{
@@ -536,7 +536,7 @@ impl Selection {
                 }
             };
             let found = if needs_body {
-                within_read_limit(bounds, find)
+                within_read_limit(bounds, READ_BYTES_MAX, find)
             } else {
                 find(bounds)
             };
