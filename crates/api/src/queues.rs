@@ -113,6 +113,11 @@ pub struct QueueQuery {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[param(required = false)]
     pub needs_attention: bool,
+    /// Only queues that have `failed_jobs`, `expired_failed_jobs`, `unrecorded_failures`, `dead` or
+    /// `held_dead_letters`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[param(required = false)]
+    pub has_failures: bool,
     /// The sort order. Default: `name`.
     #[serde(
         default,
@@ -265,6 +270,11 @@ pub struct QueueSummary {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u64, required = false)]
     pub dropped_last_hour: Option<u64>,
+    /// Whether it is a plain tube, which cannot record failures, and a worker has reported one
+    /// within the last hour. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub unrecorded_failures: bool,
     /// Its dead letters: buried messages, and those in dead-letter queues.
     #[serde(default)]
     pub dead: u64,

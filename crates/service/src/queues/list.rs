@@ -46,28 +46,26 @@ pub(crate) async fn list(
             let may_read = |queue: &str| caller.may(Permission::Queue(Access::Read, queue));
             let reported = node.data_plane().tubes_with_refused_reports();
             let reported: BTreeSet<_> = reported.iter().map(TubeName::as_str).collect();
-            let retain_needing_attention = |queues: &mut Vec<QueueSummary>| {
-                queues.retain(|queue| {
-                    queue.managed
-                        || queue.ready + queue.delayed + queue.in_flight + queue.buried > 0
-                        || reported.contains(queue.name.as_str())
-                });
-                add_statuses(&node, &census, &caller, queues);
-                queues.retain(|queue| {
-                    queue
-                        .status
-                        .as_ref()
-                        .is_some_and(|status| status.needs_attention)
-                });
+            let retain = |queues: &mut Vec<QueueSummary>| {
+                for queue in &mut *queues {
+                    queue.unrecorded_failures =
+                        !queue.managed && reported.contains(queue.name.as_str());
+                }
+                if query.has_failures {
+                    queues.retain(has_failures);
+                }
+                if query.needs_attention {
+                    queues.retain(may_need_attention);
+                    add_statuses(&node, &census, &caller, queues);
+                    queues.retain(needs_attention);
+                }
             };
             let filter = QueueFilter {
                 prefix: &query.prefix,
                 after: &query.cursor,
                 visible: (!may_read("*")).then_some(&may_read as &dyn Fn(&str) -> bool),
                 unused: &unused,
-                retain: query
-                    .needs_attention
-                    .then_some(&retain_needing_attention as &dyn Fn(&mut Vec<QueueSummary>)),
+                retain: Some(&retain),
             };
             let mut page = list_page(&node, filter, order, limit);
             if !query.needs_attention {
@@ -106,4 +104,21 @@ pub(crate) async fn list(
         next,
         silent_groups,
     })
+}
+
+fn has_failures(queue: &QueueSummary) -> bool {
+    queue.unrecorded_failures
+        || queue.failed_jobs + queue.expired_failed_jobs + queue.dead + queue.held_dead_letters > 0
+}
+
+/// Excludes empty plain tubes, so that their statuses need not be computed.
+fn may_need_attention(queue: &QueueSummary) -> bool {
+    queue.managed
+        || queue.ready + queue.delayed + queue.in_flight + queue.buried > 0
+        || queue.unrecorded_failures
+}
+
+fn needs_attention(queue: &QueueSummary) -> bool {
+    let status = queue.status.as_ref();
+    status.is_some_and(|status| status.needs_attention)
 }

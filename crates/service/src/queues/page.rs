@@ -304,6 +304,7 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
         failed_jobs: machine.failed_jobs(tube, Timestamp(0)),
         expired_failed_jobs: machine.failed_job_counters(tube).undismissed(),
         dropped_last_hour: None,
+        unrecorded_failures: false,
         last_failure: None,
         dead: view.buried + dead_letters.elsewhere,
         ready_dead_letters: dead_letters.ready,
