@@ -10,11 +10,8 @@ use utoipa::ToSchema;
 
 use crate::phrases;
 
-/// The start of the advice for HTTP clients in the detail of `queue_not_found`. [`Problem::reason`]
-/// cuts the detail there.
+/// The start of the advice for HTTP clients that a node of 0.8.0 appends to `queue_not_found`.
 const CREATE_HINT: &str = "; PUT /v1/queues/";
-/// The rest of that advice, which follows the queue's name.
-const CREATE_EFFECT: &str = "creates it";
 /// The reason of `queue_not_found` if the state machine reports it, which does not name the queue.
 const UNNAMED_QUEUE: &str = "the queue does not exist";
 
@@ -214,8 +211,25 @@ impl Problem {
 
     /// The problem for a queue that does not exist.
     pub fn no_queue(name: &str) -> Self {
-        let detail = format!("queue {name:?} does not exist{CREATE_HINT}{name} {CREATE_EFFECT}");
-        Self::new(Code::QueueNotFound, detail)
+        Self::new(
+            Code::QueueNotFound,
+            format!("queue {name:?} does not exist"),
+        )
+    }
+
+    /// Returns the name of the queue if the problem is that it does not exist, so that a client can
+    /// add advice that suits its users. The name is empty if the server has not given it.
+    pub fn missing_queue(&self) -> Option<&str> {
+        match self.reason() {
+            _ if self.code() != Code::QueueNotFound => None,
+            UNNAMED_QUEUE => Some(""),
+            reason => {
+                let (name, _) = reason
+                    .strip_prefix("queue \"")?
+                    .split_once("\" does not exist")?;
+                Some(name)
+            }
+        }
     }
 
     /// The problem for a request that needs a queue, but names a plain tube.
@@ -318,7 +332,7 @@ impl Problem {
         self.0.code
     }
 
-    /// The detail without advice that applies only to HTTP clients.
+    /// The detail without the advice for HTTP clients that a node of 0.8.0 adds.
     pub fn reason(&self) -> &str {
         self.detail().split(CREATE_HINT).next().unwrap_or_default()
     }
@@ -340,10 +354,7 @@ impl std::error::Error for Problem {}
 impl From<QueueError> for Problem {
     fn from(error: QueueError) -> Self {
         let (code, detail) = match error {
-            QueueError::NoQueue => {
-                let detail = format!("{UNNAMED_QUEUE}{CREATE_HINT}NAME {CREATE_EFFECT}");
-                return Self::new(Code::QueueNotFound, detail);
-            }
+            QueueError::NoQueue => (Code::QueueNotFound, UNNAMED_QUEUE),
             QueueError::Conflict(0) => (Code::Conflict, "the resource does not exist"),
             QueueError::Conflict(version) => {
                 let detail = format!(
@@ -352,9 +363,7 @@ impl From<QueueError> for Problem {
                 return Self::new(Code::Conflict, detail);
             }
             QueueError::NoDeadLetterQueue => {
-                let detail = format!(
-                    "the dead-letter queue does not exist: create it first{CREATE_HINT}NAME {CREATE_EFFECT}"
-                );
+                let detail = "the dead-letter queue does not exist: create it first";
                 return Self::new(Code::QueueNotFound, detail).with_field("dead_letter_queue");
             }
             QueueError::DeadLetterLoop => {
@@ -363,7 +372,7 @@ impl From<QueueError> for Problem {
             }
             QueueError::NotEmpty => (
                 Code::NotEmpty,
-                "the queue is not empty: delete its messages first, or pass a selection of them in ?selection=",
+                "the queue is not empty: delete its messages first, or select them all for the deletion",
             ),
             QueueError::InUse => (
                 Code::InUse,
@@ -424,6 +433,22 @@ impl From<QueueError> for Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_queue_is_recognized_without_advice_for_one_interface() {
+        let old = r#"queue "a;b" does not exist; PUT /v1/queues/a;b creates it"#;
+        for (problem, name) in [
+            (Problem::no_queue("a;b"), Some("a;b")),
+            (Problem::new(Code::QueueNotFound, old), Some("a;b")),
+            (QueueError::NoQueue.into(), Some("")),
+            (QueueError::NoDeadLetterQueue.into(), None),
+            (QueueError::WrongGroup.into(), None),
+            (Problem::plain_tube("a"), None),
+        ] {
+            assert_eq!(problem.missing_queue(), name, "{problem}");
+            assert!(problem.detail() == old || !problem.detail().contains("/v1/"));
+        }
+    }
 
     #[test]
     fn codes_and_fields_of_newer_releases_are_accepted() {

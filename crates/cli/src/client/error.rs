@@ -80,13 +80,12 @@ impl ClientError {
     }
 }
 
-/// Returns the name of the queue if the problem is that it does not exist. The name is empty if the
-/// server has not given it.
+/// As [`Problem::missing_queue`], but `None` for a dead-letter queue, which has its own advice.
 fn missing_name(problem: &Problem) -> Option<&str> {
-    let is_missing = problem.code() == Code::QueueNotFound
-        && problem.field() != Some("dead_letter_queue")
-        && problem.reason() != problem.detail();
-    is_missing.then(|| problem.reason().split('"').nth(1).unwrap_or_default())
+    match problem.field() {
+        Some("dead_letter_queue") => None,
+        _ => problem.missing_queue(),
+    }
 }
 
 fn with_advice(problem: &Problem, advice: &str) -> String {

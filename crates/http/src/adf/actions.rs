@@ -29,15 +29,11 @@ pub(super) struct Delivery {
     pub(super) attempt: u32,
 }
 
-/// The error text for an Adf client, without advice that applies only to the HTTP API.
+/// The error text for an Adf client, with advice on creating a missing queue.
 pub(super) fn error_text(problem: &Problem, queue: &TubeName) -> String {
-    match problem.code() {
-        // Only the advice on creating a queue is replaced. While a name is being assigned to
-        // another group, the code is the same, but the detail has no such advice and is kept.
-        Code::QueueNotFound if problem.reason() != problem.detail() => {
-            format!("queue {queue} does not exist: create it with createqueue or a push")
-        }
-        _ => problem.detail().to_owned(),
+    match problem.missing_queue() {
+        Some(_) => format!("queue {queue} does not exist: create it with createqueue or a push"),
+        None => problem.detail().to_owned(),
     }
 }
 

@@ -270,7 +270,9 @@ impl Selection {
             return Err(invalid("this selection belongs to another queue"));
         }
         if local.read_local(|replica| replica.now)? > selection.expires_at() {
-            return Err(invalid("this selection has expired: create a new one"));
+            return Err(invalid(
+                "this selection has expired: select the messages again",
+            ));
         }
         Ok(selection)
     }
