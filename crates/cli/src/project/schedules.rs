@@ -225,8 +225,13 @@ pub(super) fn apply(
     request: &Request<PutSchedule>,
 ) -> Result<(), Failure> {
     if step.change != Change::None {
+        // With a key, the request also succeeds if another run has just made the same change.
+        let key = match request.precondition {
+            Precondition::Version(version) => Some(format!("apply-{version}")),
+            Precondition::None | Precondition::Exists => None,
+        };
         let response = client
-            .call(request)
+            .call_with_key(request, key.as_deref())
             .map_err(ClientError::into_write_failure)?;
         step.secret = response.parse()?.secret;
     }

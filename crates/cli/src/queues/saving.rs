@@ -9,7 +9,7 @@ use trellis_api::{
 use super::pages::Extent;
 use crate::{
     args::CommonArgs,
-    client::{Client, invalid_response},
+    client::Client,
     exit::{Exit, Failure},
     output::message_count,
 };
@@ -55,7 +55,9 @@ pub(super) fn complete_bodies(
     }
     for message in messages {
         if let Some(encoded) = message.body_base64.clone() {
-            let bytes = message.exact_body().map_err(invalid_response)?;
+            let bytes = message.exact_body().map_err(|error| {
+                Failure::new(Exit::Failed, format!("invalid response: {error}"))
+            })?;
             message.set_body(&bytes, Encoding::Auto);
             message.body_base64 = Some(encoded);
         }

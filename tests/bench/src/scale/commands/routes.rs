@@ -93,7 +93,7 @@ fn entry(id: OperationId) -> Entry {
             check_accepted(&c.post("queues/{queue}/messages/{id}/resend", "")?)
         }),
         CopyMessage => on(Failed, |c| {
-            c.send("POST", "queues/{queue}/messages/{id}/copy", large_job())
+            c.send("POST", "queues/{queue}/messages/{id}/copy", "")
         }),
         RetryFailedJobs => on(Failed, |c| resolve(c, "queues/{queue}/failed-jobs/retry")),
         DismissFailedJobs => on(Failed, |c| resolve(c, "queues/{queue}/failed-jobs/dismiss")),
