@@ -113,7 +113,7 @@ def lists(cluster: Cluster) -> Iterator[Group]:
 
 
 def exports(cluster: Cluster) -> Iterator[Group]:
-    """An export reads pages of messages, and each body of more than 4 KiB separately."""
+    """An export reads pages of messages with their whole bodies, and single messages."""
     fixtures.queue(cluster, "pages")
     cluster.http().call_all(repeat(batch("pages", repeat({"body": "x" * 4_000}, 50)), 2))
     large = cluster.http().call("POST", "/v1/queues/pages/messages", {"body": LARGE})

@@ -57,6 +57,43 @@ fn a_worker_gets_exact_bodies() {
     );
 }
 
+#[test]
+fn a_saved_list_has_exact_bodies() {
+    let shell = Shell::new();
+    shell.ok("queues create q");
+    send_all(&shell);
+    let long = format!("\"{}\"\n", "x".repeat(5_000));
+    shell
+        .run("queues send q", long.as_str())
+        .expect_exit(0, "msg_");
+    let mut expected = BODIES.map(|(_, _, encoded)| encoded.to_owned()).to_vec();
+    expected.push(STANDARD.encode(&long));
+    for command in ["messages q", "search q", "messages *"] {
+        let saved = shell.ok(&format!("queues {command} --all --json")).json();
+        let messages = saved["messages"].as_array().expect("messages");
+        let bodies = messages
+            .iter()
+            .map(|message| message["body_base64"].clone());
+        assert_eq!(Value::from_iter(bodies), json!(expected), "{command}");
+        assert_eq!(messages[0]["body"], json!({}), "{command}");
+    }
+}
+
+#[test]
+fn saving_a_list_fails_if_history_lacks_a_body() {
+    let shell = Shell::new();
+    // History keeps no body that would take more than half of its size.
+    shell.ok("queues create q --history 24h --history-bytes 65536");
+    shell
+        .run("queues send q --raw", "x".repeat(40_000))
+        .expect_exit(0, "msg_1");
+    shell.ok("queues purge q 1 --yes");
+    shell.ok("queues search q --json");
+    let saved = shell.run("queues search q --all --json", "");
+    assert!(saved.out.contains("msg_1"), "{saved:?}");
+    saved.expect_exit(1, "no body for 1 message");
+}
+
 /// What JavaScript writes for a text that was cut in the middle of an emoji.
 const CUT_EMOJI: &str = r#"{"type":"Mail","data":["Thanks \ud83d"]}"#;
 

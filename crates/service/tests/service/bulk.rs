@@ -1,4 +1,4 @@
-//! Bulk actions that take several requests.
+//! Bulk actions on messages that change before or between the requests.
 
 use serde_json::json;
 use trellis_api::{
@@ -6,7 +6,10 @@ use trellis_api::{
     routes::{ActOnMessages, SelectMessages, SendMessages},
 };
 
-use crate::fixture::{Group, body};
+use crate::{
+    fixture::{Group, body},
+    json::call,
+};
 
 #[test]
 fn a_move_includes_a_message_that_becomes_due_between_its_requests() {
@@ -50,4 +53,28 @@ fn a_move_includes_a_message_that_becomes_due_between_its_requests() {
     let (source, target) = (view(&from), view(&to));
     assert_eq!(source.ready + source.delayed, 0);
     assert_eq!(target.ready + target.delayed, 10_101);
+}
+
+#[test]
+fn deleting_dead_letters_by_id_spares_one_that_was_retried() {
+    for settings in [json!({}), json!({"dead_letter_queue": "dead"})] {
+        let group = Group::start();
+        group.create_queue("dead");
+        call(&group, "PUT queues/q", &settings);
+        for _ in 0..2 {
+            call(&group, "POST queues/q/messages", &json!({"body": 1}));
+            let pulled = call(&group, "POST queues/q/pull", &json!({}));
+            let rejection = json!({"dead": [{"lease_id": pulled["messages"][0]["lease_id"]}]});
+            call(&group, "POST queues/q/settle", &rejection);
+        }
+        let act = |action| call(&group, "POST queues/q/actions", &action);
+        assert_eq!(act(json!({"action": "retry", "ids": ["1"]}))["done"], 1);
+        let progress = act(json!({"action": "delete", "ids": ["1", "2"], "state": "dead"}));
+        assert_eq!(progress["done"], 1);
+        let skipped = json!([{"reason": "other_state", "count": 1, "ids": ["msg_1"]}]);
+        assert_eq!(progress["skipped"], skipped);
+        assert_eq!(call(&group, "GET queues/q", &json!(null))["ready"], 1);
+        let refusal = act(json!({"action": "retry", "all": true, "state": "dead"}));
+        assert_eq!(refusal["field"], "state");
+    }
 }

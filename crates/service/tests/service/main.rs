@@ -2,6 +2,7 @@
 
 mod bulk;
 mod conversion;
+mod copies;
 mod errors;
 mod failed_jobs;
 mod fixture;
@@ -10,6 +11,7 @@ mod isolation;
 mod json;
 mod keys;
 mod leases;
+mod lists;
 mod names;
 mod overload;
 mod pipeline;
@@ -21,4 +23,5 @@ mod settings;
 mod shares;
 mod sqs_settings;
 mod statuses;
+mod versions;
 mod webhooks;
