@@ -83,11 +83,11 @@ fn a_saved_list_has_exact_bodies() {
 fn saving_a_list_fails_if_history_lacks_a_body() {
     let shell = Shell::new();
     // History keeps no body that would take more than half of its size.
-    shell.ok("queues create q --history 24h --history-bytes 65536");
+    shell.ok("queues create q --history 24h --history-bytes 64KiB");
     shell
         .run("queues send q --raw", "x".repeat(40_000))
         .expect_exit(0, "msg_1");
-    shell.ok("queues purge q 1 --yes");
+    shell.ok("queues purge q 1");
     shell.ok("queues search q --json");
     let saved = shell.run("queues search q --all --json", "");
     assert!(saved.out.contains("msg_1"), "{saved:?}");
