@@ -16,7 +16,7 @@ use super::{
     own_queue,
     read::find,
     render,
-    version::{version_of, version_with_url},
+    version::{is_as_requested, version_of},
 };
 use crate::{
     context::{Context, Reply},
@@ -32,6 +32,20 @@ use crate::{
 const BODY_BYTES_MAX: usize = 36 * 1024;
 
 pub(crate) async fn put(
+    cx: &Context<'_>,
+    request: Request<routes::PutSchedule>,
+) -> Result<Reply<Schedule>, Problem> {
+    if request.precondition != Precondition::None && request.idempotency_key.is_some() {
+        match try_put(cx, request.clone()).await {
+            // A concurrent attempt of the same request may have caused the conflict.
+            Err(problem) if problem.code() == Code::Conflict => {}
+            result => return result,
+        }
+    }
+    try_put(cx, request).await
+}
+
+async fn try_put(
     cx: &Context<'_>,
     request: Request<routes::PutSchedule>,
 ) -> Result<Reply<Schedule>, Problem> {
@@ -72,18 +86,20 @@ pub(crate) async fn put(
         .as_ref()
         .map_or(0, |previous| version_of(cx.local, &name, previous));
     if let Err(conflict) = precondition.check(current) {
-        // A retry fails the precondition if the first attempt has succeeded.
+        // A retry fails the precondition if the first attempt has succeeded. Its secret does not
+        // prove that, because it is stored before the schedule.
         let secret = own_queue::secret_of_earlier_attempt(cx, &queue).await?;
-        let is_applied = idempotency_key.is_some()
-            && precondition != Precondition::Version(0)
-            && version_with_url(cx.local, &name, &schedule, body.url.as_deref()) == current;
-        return match &previous {
-            Some(saved) if is_applied || secret.is_some() => Ok(render::reply(Schedule {
+        let is_keyed_change = idempotency_key.is_some() && precondition != Precondition::Version(0);
+        if let Some(saved) = &previous
+            && (is_keyed_change || secret.is_some())
+            && is_as_requested(cx.local, &name, saved, &schedule, body.url.as_deref())
+        {
+            return Ok(render::reply(Schedule {
                 secret,
                 ..respond(cx.local, push, &name, &body, saved, now)
-            })),
-            _ => Err(conflict),
-        };
+            }));
+        }
+        return Err(conflict);
     }
     if let Some(url) = &body.url {
         own_queue::check(cx.local, &queue, url, previous.as_ref()).await?;
@@ -114,14 +130,18 @@ pub(crate) async fn put(
     // This comes before the queue is created, so that a refusal leaves none.
     cx.local.with_room(Room::Document, check_room).await?;
     push.init_outgoing().await.map_err(document_problem)?;
-    let secret = match &body.url {
+    let mut secret = match &body.url {
         Some(url) => {
-            let prepare = || own_queue::put(cx, &name, &queue, url, previous.as_ref());
+            let prepare = || own_queue::put(cx, &name, &queue, url, precondition);
             let prepared = cx.local.with_room(Room::Queue, prepare).await?;
-            let was_pending = previous
-                .as_ref()
-                .is_some_and(|existing| existing.pending_url.is_some());
-            schedule.pending_url = (prepared.has_other_url || was_pending).then(|| url.clone());
+            // Until the schedule sends to this queue, a concurrent request may write its own URL
+            // there. The request that saves the schedule therefore sets the URL again.
+            let may_be_overwritten = previous.as_ref().is_none_or(|existing| {
+                existing.queue != schedule.queue || existing.pending_url.is_some()
+            });
+            if prepared.has_other_url || may_be_overwritten {
+                schedule.pending_url = Some(url.clone());
+            }
             prepared.secret
         }
         None => {
@@ -139,6 +159,10 @@ pub(crate) async fn put(
         push.finish_url_change(&name)
             .await
             .map_err(command_problem)?;
+    }
+    // A concurrent creation that was then refused may have replaced the secret.
+    if previous.is_none() && secret.is_some() {
+        secret = own_queue::current_secret(cx.local, &queue)?;
     }
     Ok(render::reply(Schedule {
         secret,

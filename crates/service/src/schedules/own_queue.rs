@@ -1,10 +1,11 @@
 //! The queue through which a schedule with a URL delivers its webhooks.
 
-use trellis_api::{Code, Problem};
+use trellis_api::{Code, Precondition, Problem};
 use trellis_push::{Annotations, DeliveryKind, Schedule};
 use trellis_queue::managed::DocumentKind;
 use trellis_types::{TubeName, shell_word};
 
+use super::version::version_of;
 use crate::{
     context::Context,
     local::LocalQueues,
@@ -72,7 +73,7 @@ pub(super) async fn put(
     name: &str,
     queue: &TubeName,
     url: &str,
-    previous: Option<&Schedule>,
+    precondition: Precondition,
 ) -> Result<Prepared, Problem> {
     let candidate = new_secret(cx, "schedule", queue).await?;
     let mut result = Prepared::default();
@@ -84,14 +85,19 @@ pub(super) async fn put(
             ),
             None => Default::default(),
         };
-        // A concurrent request may have created the schedule.
-        let exists = cx.local.read_local(|replica| {
-            let document = replica.machine.document(DocumentKind::Schedule, name);
-            document.is_some()
+        // A concurrent request may have created the schedule, or changed it or its URL.
+        let document = cx.local.read_local(|replica| {
+            let document = replica.machine.document(DocumentKind::Schedule, name)?;
+            Some(document.value.clone())
         })?;
+        let current = document.and_then(|value| Schedule::read(&value));
+        let version = current
+            .as_ref()
+            .map_or(0, |schedule| version_of(cx.local, name, schedule));
+        precondition.check(version)?;
         // A removed schedule may leave its queue, and so does an interrupted creation. The new
         // schedule must have a secret that its client sees, and none of the old headers.
-        if !exists
+        if current.is_none()
             && annotations.of_schedule
             && annotations
                 .consumer
@@ -107,7 +113,7 @@ pub(super) async fn put(
             .as_ref()
             .filter(|found| found.kind == DeliveryKind::Url);
         result.has_other_url =
-            is_used_by(previous, queue) && receiver.is_some_and(|found| found.url != url);
+            is_used_by(current.as_ref(), queue) && receiver.is_some_and(|found| found.url != url);
         result.secret = if result.has_other_url {
             None
         } else {
@@ -125,11 +131,22 @@ pub(super) async fn secret_of_earlier_attempt(
     queue: &TubeName,
 ) -> Result<Option<String>, Problem> {
     let candidate = new_secret(cx, "schedule", queue).await?;
-    let stored = cx
-        .local
-        .read_local(|replica| replica.machine.annotations(queue).cloned())?;
-    let annotations = Annotations::read(&stored.unwrap_or_default());
+    let annotations = read_annotations(cx.local, queue)?;
     Ok(earlier_secret(&annotations, &candidate))
+}
+
+/// Returns the newest signing secret of the queue's webhook.
+pub(super) fn current_secret(
+    local: &LocalQueues,
+    queue: &TubeName,
+) -> Result<Option<String>, Problem> {
+    let consumer = read_annotations(local, queue)?.consumer;
+    Ok(consumer.and_then(|found| found.secrets.first().map(|secret| secret.text().to_owned())))
+}
+
+fn read_annotations(local: &LocalQueues, queue: &TubeName) -> Result<Annotations, Problem> {
+    let stored = local.read_local(|replica| replica.machine.annotations(queue).cloned())?;
+    Ok(Annotations::read(&stored.unwrap_or_default()))
 }
 
 /// Marks a schedule's own queue so that the scheduler deletes it once it is unused. Earlier

@@ -2,17 +2,23 @@
 
 use std::net::TcpListener;
 
+use futures::future::join_all;
 use http::header;
 use serde_json::{Value, json};
-use trellis_api::{IDEMPOTENCY_KEY, RawRequest};
+use trellis_api::{IDEMPOTENCY_KEY, Operation as _, RawRequest, routes::PauseOutgoing};
+use trellis_push::{Annotations, Schedule};
+use trellis_queue::managed::DocumentKind;
 use trellis_service::Caller;
 
-use crate::{fixture::Group, json::call};
+use crate::{
+    fixture::{Group, name},
+    json::call,
+};
 
 const FUTURE: &str = "2999-01-01T00:00:00Z";
 
-/// Sends a request that requires `version`, where null means that the resource must not exist.
-fn call_if(group: &Group, version: &Value, key: &str, line: &str, body: &Value) -> Value {
+/// Builds a request that requires `version`, where null means that the resource must not exist.
+fn request_if(version: &Value, key: &str, line: &str, body: &Value) -> RawRequest {
     let (method, path) = line.split_once(' ').expect("a method and a path");
     let mut raw = RawRequest {
         method: method.parse().expect("a method"),
@@ -26,7 +32,11 @@ fn call_if(group: &Group, version: &Value, key: &str, line: &str, body: &Value) 
     raw.headers.insert(name, value.parse().expect("a header"));
     raw.headers
         .insert(IDEMPOTENCY_KEY, key.parse().expect("a key"));
-    let response = group.call_raw(&Caller::node(), &raw);
+    raw
+}
+
+fn call_if(group: &Group, version: &Value, key: &str, line: &str, body: &Value) -> Value {
+    let response = group.call_raw(&Caller::node(), &request_if(version, key, line, body));
     let result: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     if let Some(version) = result.get("version") {
         assert_eq!(response.headers()[header::ETAG], format!("\"{version}\""));
@@ -163,4 +173,108 @@ fn a_conditional_retry_returns_the_secret_of_its_first_attempt() {
         "PUT schedules/s",
         json!({"at": FUTURE, "url": url}),
     );
+}
+
+/// Sends the requests at the same time, and returns the bodies of their responses.
+fn call_together(group: &Group, requests: &[RawRequest]) -> Vec<Value> {
+    let caller = Caller::node();
+    let calls = requests
+        .iter()
+        .map(|raw| group.service.call_raw(&caller, raw));
+    let responses = group.run(join_all(calls));
+    let bodies = responses
+        .iter()
+        .map(|response| serde_json::from_slice(response.body()));
+    bodies.collect::<Result<_, _>>().expect("JSON")
+}
+
+#[test]
+fn of_concurrent_changes_to_a_schedule_only_the_accepted_one_sets_its_url() {
+    let group = Group::start();
+    group.create_queue("q");
+    let (_listener, url) = receiver();
+    let urls = [1, 2, 3].map(|number| format!("{url}/{number}"));
+    for (schedule, earlier) in [
+        ("queue", Some(json!({"at": FUTURE, "queue": "q"}))),
+        ("url", Some(json!({"at": FUTURE, "url": url}))),
+        ("new", None),
+    ] {
+        let line = format!("PUT schedules/{schedule}");
+        let version = earlier.map_or(Value::Null, |body| {
+            call(&group, &line, &body)["version"].clone()
+        });
+        let requests = urls
+            .each_ref()
+            .map(|url| request_if(&version, url, &line, &json!({"at": FUTURE, "url": url})));
+        let results = call_together(&group, &requests);
+        let refused = results.iter().filter(|result| result["code"] == "conflict");
+        assert_eq!(refused.count(), 2, "{results:?}");
+        let accepted = results.iter().position(|result| result["name"] == schedule);
+        let accepted = accepted.expect("a success");
+
+        let queue = name(&format!("schedule/{schedule}"));
+        let local = group.service.local();
+        let stored = local.read_local(|replica| replica.machine.annotations(&queue).cloned());
+        let annotations = Annotations::read(&stored.expect("a node").expect("the queue"));
+        let consumer = annotations.consumer.expect("a webhook");
+        assert_eq!(consumer.url, urls[accepted], "{schedule}");
+        if version.is_null() {
+            assert_eq!(results[accepted]["secret"], consumer.secrets[0].text());
+        }
+    }
+}
+
+#[test]
+fn a_retry_succeeds_only_if_the_schedule_is_as_requested() {
+    let group = Group::start();
+    let (_listener, url) = receiver();
+    // The first schedule of a cluster also stores whether webhooks are paused.
+    call(
+        &group,
+        "PUT schedules/first",
+        &json!({"at": FUTURE, "url": url}),
+    );
+    let schedule = json!({"at": FUTURE, "url": url});
+    let request = request_if(&Value::Null, "k", "PUT schedules/s", &schedule);
+    let results = call_together(&group, &[request.clone(), request]);
+    assert!(results[0]["secret"].is_string(), "{results:?}");
+    assert_eq!(results[0]["secret"], results[1]["secret"], "{results:?}");
+
+    let other = json!({"at": FUTURE, "url": format!("{url}/other")});
+    call(&group, "PUT schedules/s", &other);
+    let retry = call_if(&group, &Value::Null, "k", "PUT schedules/s", &schedule);
+    assert_eq!(retry["code"], "conflict", "{retry}");
+}
+
+#[test]
+fn a_form_that_was_opened_during_a_change_of_the_url_does_not_undo_it() {
+    let group = Group::start();
+    let (_listener, url) = receiver();
+    let new_url = format!("{url}/new");
+    call(
+        &group,
+        "PUT schedules/s",
+        &json!({"at": FUTURE, "url": url}),
+    );
+    group.call(PauseOutgoing::request((), ())).expect("a pause");
+    // A request has saved the new URL with the schedule, and its node has crashed.
+    let local = group.service.local();
+    let document = local.read_local(|replica| {
+        let document = replica.machine.document(DocumentKind::Schedule, "s");
+        document.cloned()
+    });
+    let document = document.expect("a node").expect("the schedule");
+    let mut stored = Schedule::read(&document.value).expect("a schedule");
+    stored.pending_url = Some(new_url.clone());
+    let value = Some(stored.to_bytes());
+    let saved = local.replace_document(DocumentKind::Schedule, "s", document.version, value);
+    group.run(saved).expect("a new version");
+
+    let shown_url = || get(&group, "queues/schedule%2Fs")["consumer"]["url"].clone();
+    let version = get(&group, "schedules/s")["version"].clone();
+    let form = json!({"at": FUTURE, "url": shown_url(), "priority": 1});
+    // A run completes the change.
+    call(&group, "POST schedules/s/run", &Value::Null);
+    call_if(&group, &version, "k", "PUT schedules/s", &form);
+    assert_eq!(shown_url(), new_url);
 }
