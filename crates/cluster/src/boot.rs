@@ -15,6 +15,7 @@ use trellis_types::manual_link;
 use crate::{
     BootError, ClusterContext, ClusterHandle, DataPlaneControl, Disk, Identity, IdentityChange,
     MemberSettings,
+    admission::{search::search_for_peers, state::AdmissionState, store::save_changes},
     assessment::{self_check::probe_periodically, state::AssessmentState},
     bootstrap::{alone, plan::BootstrapConfig, replacement::await_initial_members},
     context::format_cluster_id,
@@ -71,15 +72,17 @@ pub async fn create_context(
     let now = time::now();
     let peer_identity = PeerIdentity { cluster, node };
     let boot_id = BootId(rand::random_range(1..=u64::MAX));
+    let admission = AdmissionState::new(&identity.get(), settings.listen, network.clone());
     Ok(Arc::new(ClusterContext {
         claims_id: AtomicBool::new(false),
         participating_since: OnceLock::new(),
         duplicate_tracker: Mutex::default(),
         verifying: Mutex::default(),
         peers: Peers::with_network(
-            SharedIdentity::with_boot_id(peer_identity, boot_id),
+            SharedIdentity::with_boot_id(peer_identity, boot_id).with_secret(admission.secret),
             network,
         ),
+        admission,
         bootstrap: BootstrapConfig {
             id: node,
             name: settings.name.clone(),
@@ -163,6 +166,10 @@ pub fn start_tasks(
             error!(%error, "the peer listener has failed");
         }
     });
+    if context.admission.is_enforced {
+        tokio::spawn(search_for_peers(context.clone()));
+        tokio::spawn(save_changes(context.clone()));
+    }
     tokio::spawn(run_maintenance(context.clone(), consensus.clone()));
     tokio::spawn(greet_missing_members(context.clone()));
     tokio::spawn(check_advertised_port(context.clone()));

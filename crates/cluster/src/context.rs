@@ -24,6 +24,7 @@ use trellis_types::{NodeId, manual_link};
 
 use crate::{
     DataPlaneControl, Disk, DiskThreshold, FatalError, HelloError, Identity, IdentityChange,
+    admission::state::AdmissionState,
     assessment::state::AssessmentState,
     bootstrap::plan::BootstrapConfig,
     convert::encode_cluster_id,
@@ -54,6 +55,7 @@ const STAGE_LOG_INTERVAL: Duration = Duration::from_secs(30);
 pub struct ClusterContext {
     pub(crate) identity: Arc<dyn Identity>,
     pub peers: Peers,
+    pub(crate) admission: AdmissionState,
     pub(crate) bootstrap: BootstrapConfig,
     /// This node's peer address, as it should appear in the membership.
     pub(crate) address: String,

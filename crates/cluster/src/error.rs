@@ -23,7 +23,7 @@ pub enum BootError {
         /// The name in the data directory.
         stored: String,
     },
-    /// The node's name cannot be written to the data directory.
+    /// The node's name or secret cannot be written to the data directory.
     #[error("cannot write to the data directory: {0}")]
     Identity(#[source] io::Error),
     /// The peer port cannot be opened.

@@ -14,6 +14,7 @@ use trellis_rpc::{
 
 use crate::{
     AdminError, ClusterContext, FatalError, HOPS_MAX, Health, IdentityChange, Inspector, Status,
+    admission::search::trust,
     assessment::guard,
     election::handover::hand_over_before_stop,
     health::{checks, freshness, status},
@@ -87,6 +88,12 @@ impl ClusterHandle {
     /// node then asks to join.
     pub async fn add_member(&self, address: &str) -> Result<String, AdminError> {
         self.submit_change(Change::Add(address.to_owned())).await
+    }
+
+    /// Admits the node whose peer port is at `address`, and the other members of its cluster. The
+    /// members of this cluster learn of them from this node. It needs no leader.
+    pub async fn trust(&self, address: &str) -> Result<String, AdminError> {
+        trust(&self.0, address).await
     }
 
     /// Permanently removes the member with this name or ID. A reachable member is drained first.

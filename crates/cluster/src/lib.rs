@@ -49,6 +49,10 @@
 //! Before it runs Raft, a node checks with its peers that it has not been removed, that its data
 //! directory is not a stale copy, and that no other process uses its ID. See `startup`.
 //!
+//! # Admission
+//!
+//! A node accepts calls only from nodes that it has found at an expected address. See `admission`.
+//!
 //! # Members that fail
 //!
 //! `health::contact` judges whether another member is there. `faults` lists what can be wrong with
@@ -59,6 +63,7 @@
 //! The decisions are functions without I/O or a clock, which have unit tests. The tasks around them
 //! gather the inputs, carry out one decision, and repeat. See design 12 and 13, and ADR 0006.
 
+mod admission;
 mod assessment;
 mod boot;
 mod bootstrap;
@@ -87,6 +92,10 @@ pub mod testing;
 pub mod timeouts;
 mod upgrade;
 
+pub use admission::{
+    guard::{PeerAdmission, require_admission},
+    store::load_admission,
+};
 pub use assessment::state::Inspector;
 pub use boot::{create_context, start_tasks};
 pub use bootstrap::plan::Seed;

@@ -8,11 +8,12 @@ use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Member, time};
 use trellis_queue::FEATURE_LEVEL;
-use trellis_rpc::{BootId, pb};
+use trellis_rpc::{BootId, Caller, pb};
 use trellis_types::{Epoch, NodeId};
 
 use crate::{
     ClusterContext, ClusterHandle,
+    admission::guard::require_admission,
     assessment::{current, guard, self_check},
     bootstrap::{alone, replacement, siblings},
     context::format_cluster_id,
@@ -44,11 +45,16 @@ impl MembershipService {
     }
 
     /// Identifies this node, and tells the caller whether it may participate. See design 12.5.
+    ///
+    /// Anyone gets the full reply, so that a stale copy stops even if it is not admitted. But only
+    /// an admitted caller can announce an address or a boot ID, or count as this node's duplicate.
     pub async fn hello(
         &self,
         request: Request<pb::HelloRequest>,
     ) -> Result<Response<pb::HelloReply>, Status> {
         let context = &self.context;
+        let sender = Caller::from_metadata(request.metadata());
+        let is_admitted = context.admission.admits(&sender);
         let mut request = request.into_inner();
         if request.is_sibling_probe {
             siblings::on_hello(context, &request);
@@ -63,7 +69,11 @@ impl MembershipService {
             .as_deref()
             .and_then(convert::decode_cluster_id);
         let is_same_cluster = theirs.is_none() || theirs == ours;
-        if is_same_cluster && caller == context.id() {
+        if !is_admitted && theirs.is_some() && theirs == ours {
+            // The caller may be a member with a new secret, whose next hello must count.
+            context.admission.request_search(ours);
+        }
+        if is_admitted && is_same_cluster && caller == context.id() {
             duplicate::on_hello_from_duplicate(context, &request).await;
         }
         let ancestors = context.ancestors();
@@ -88,7 +98,7 @@ impl MembershipService {
             DurableProgress::default()
         };
         let mut duplicate = None;
-        if theirs.is_some() && theirs == ours && caller != context.id() {
+        if is_admitted && theirs.is_some() && theirs == ours && caller != context.id() {
             let boot_id = BootId(request.boot_id);
             duplicate = duplicate::find_duplicate(context, caller, boot_id, &request.address).await;
             if duplicate.is_none()
@@ -100,6 +110,7 @@ impl MembershipService {
             }
         }
         let last_log = context.consensus.get().and_then(Consensus::last_log);
+        let membership = context.membership();
         Ok(Response::new(pb::HelloReply {
             from: context.id().0,
             name: context.name().to_owned(),
@@ -107,7 +118,7 @@ impl MembershipService {
             has_log: context.has_log(),
             is_leader: context.leader_term().is_some(),
             leader: context.active_leader().map(|leader| leader.0),
-            membership: Some((&context.membership()).into()),
+            membership: Some((&membership).into()),
             caller_epoch: progress.epoch.0,
             caller_term: progress.term,
             caller_flushed: progress.flushed,
@@ -131,6 +142,8 @@ impl MembershipService {
             scrub: rebuild_source::answer(context, request.scrub_age_max_ms),
             founding_obstacle: missing::founding_obstacle(context),
             total_jobs: alone::total_jobs(context),
+            fingerprint: context.admission.fingerprint.to_bytes(),
+            known_peers: context.admission.peers_to_share(&membership),
         }))
     }
 
@@ -169,11 +182,15 @@ impl MembershipService {
     }
 
     /// Accepts an invitation to join a cluster, unless this node belongs to one.
-    pub fn invite(
+    ///
+    /// A node that lists no other cannot know who will invite it, so anyone may send its first
+    /// invitation.
+    pub async fn invite(
         &self,
         request: Request<pb::InviteRequest>,
     ) -> Result<Response<pb::InviteReply>, Status> {
         let context = &self.context;
+        let caller = Caller::from_metadata(request.metadata());
         let request = request.into_inner();
         let invited_to = convert::decode_cluster_id(&request.cluster)
             .ok_or_else(|| Status::invalid_argument("a cluster ID must have 16 bytes"))?;
@@ -190,6 +207,10 @@ impl MembershipService {
                  {name}"
             )),
             _ => {
+                let is_first = context.invited_via.lock().is_empty();
+                if !(is_first && context.bootstrap.is_alone()) {
+                    require_admission(context, caller).await?;
+                }
                 // Only the latest invitation is kept, so the size of one message bounds this list.
                 *context.invited_via.lock() = request.via;
                 context.bound_or_invited.notify_one();

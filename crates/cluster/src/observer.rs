@@ -35,6 +35,11 @@ impl AppliedInfo {
         self.retired.read().contains(&node)
     }
 
+    /// Returns all nodes for which [`Self::is_retired`] holds.
+    pub(crate) fn retired(&self) -> BTreeSet<NodeId> {
+        self.retired.read().clone()
+    }
+
     /// Subscribes to the feature level that this node has applied.
     pub(crate) fn watch_level(&self) -> watch::Receiver<u32> {
         self.level.subscribe()

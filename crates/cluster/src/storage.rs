@@ -4,7 +4,7 @@ use std::{io, time::Duration};
 
 use futures::future::BoxFuture;
 use trellis_consensus::Membership;
-use trellis_rpc::{ClusterId, pb::ClockCheckpoint};
+use trellis_rpc::{ClusterId, KnownPeer, NodeSecret, pb::ClockCheckpoint};
 use trellis_types::{Epoch, NodeId};
 
 use crate::DiskSpace;
@@ -44,6 +44,10 @@ pub struct IdentityRecord {
     pub replaced_cluster: Option<ClusterId>,
     /// Whether the node has recorded a run in which its configuration listed no other node.
     pub has_run_without_peers: bool,
+    /// The secret that the node's requests carry, or `None` if the directory has none yet.
+    pub secret: Option<NodeSecret>,
+    /// The nodes whose calls this one admits.
+    pub known_peers: Vec<KnownPeer>,
 }
 
 /// A change to an [`IdentityRecord`].
@@ -63,6 +67,8 @@ pub enum IdentityChange {
     InitialMembersJoined,
     /// Sets [`IdentityRecord::has_run_without_peers`].
     RanWithoutPeers,
+    /// Stores the secret and the known peers.
+    Admission(NodeSecret, Vec<KnownPeer>),
 }
 
 /// What a node's storage knows about its scrubs.

@@ -68,6 +68,10 @@ impl Identity for MemoryIdentity {
             IdentityChange::FormerAddress(address) => record.former_address = address,
             IdentityChange::InitialMembersJoined => record.awaits_initial_members = false,
             IdentityChange::RanWithoutPeers => record.has_run_without_peers = true,
+            IdentityChange::Admission(secret, known_peers) => {
+                record.secret = Some(secret);
+                record.known_peers = known_peers;
+            }
         }
         Ok(record.clone())
     }

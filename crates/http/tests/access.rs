@@ -101,13 +101,14 @@ const PUBLIC_ROUTES: [&str; 8] = [
     "GET /v1/members",
 ];
 
-const ADMIN_ROUTES: [&str; 8] = [
+const ADMIN_ROUTES: [&str; 9] = [
     "POST /v1/members",
     "DELETE /v1/members/trellis-1",
     "POST /v1/transfer-leader",
     "POST /v1/upgrade/finish",
     "POST /v1/drain",
     "POST /v1/snapshot",
+    "POST /v1/trust",
     "POST /v1/unbind",
     "POST /v1/rebuild",
 ];

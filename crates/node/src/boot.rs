@@ -9,7 +9,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use trellis_cluster::{
     BootError, ClusterContext, Disk, Identity, IdentityChange, MemberSettings, MembershipService,
-    create_context, start_tasks,
+    PeerAdmission, create_context, load_admission, start_tasks,
 };
 use trellis_consensus::{
     ApplyObserver, Consensus, ConsensusSettings, GrpcTransport, StateStore, Transport,
@@ -27,7 +27,7 @@ use crate::{
         rollout::run_rollout, warnings::ShardWarnings,
     },
     peer_calls::GrpcPeers,
-    peer_service::{ANY_CLUSTER_METHODS, ANY_TARGET_METHODS, PeerService},
+    peer_service::{ANY_CLUSTER_METHODS, ANY_TARGET_METHODS, OPEN_METHODS, PeerService},
     tasks::clock::maintain_clock,
 };
 
@@ -92,6 +92,7 @@ where
     let observer = Box::new(data_plane.apply_observer());
     let transport = (environment.wrap_transport)(raft_transport(&context));
     let consensus = build_consensus(&context, consensus, log, state, transport, observer).await?;
+    load_admission(&context, &consensus.membership()).await?;
     consensus.set_clock_source({
         let data_plane = data_plane.clone();
         Arc::new(move || data_plane.clock_report())
@@ -181,7 +182,8 @@ async fn serve_peers(
         ANY_TARGET_METHODS,
         ANY_CLUSTER_METHODS,
         is_retired,
-    );
+    )
+    .with_admission(Arc::new(PeerAdmission(context.clone())), OPEN_METHODS);
     let peer = PeerService {
         cluster: MembershipService::new(context),
         data_plane: groups.data_plane.clone(),

@@ -11,6 +11,14 @@ use trellis_rpc::{
 
 use crate::DataPlane;
 
+/// The methods that a caller reaches without being admitted. Their handlers decide what it may do:
+/// read a node's status, and invite an empty node that lists no other.
+pub(crate) const OPEN_METHODS: &[&str] = &[
+    "/trellis.v1.Peer/Hello",
+    "/trellis.v1.Peer/Invite",
+    "/trellis.v1.Link/Adopt",
+];
+
 /// The methods that accept any cluster ID and any target node ID. Nodes use them before they share
 /// a cluster, or across groups, so their handlers check the caller themselves.
 pub(crate) const ANY_CLUSTER_METHODS: &[&str] = &[
@@ -58,7 +66,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::InviteRequest>,
     ) -> Result<Response<pb::InviteReply>, Status> {
-        self.cluster.invite(request)
+        self.cluster.invite(request).await
     }
 
     async fn join(

@@ -4,7 +4,8 @@
 //! a copied data directory can take it over. None of them may vote or acknowledge entries on the
 //! node's behalf. The client therefore writes its cluster ID, both node IDs and both [`BootId`]s,
 //! as far as it knows them, into the gRPC metadata. On the server, [`IdentityGuard`] checks them
-//! before any service sees the request. See design 12.2 and ADR 0010.
+//! before any service sees the request. The IDs are public, so the client also sends its
+//! [`NodeSecret`]. See design 12.2, ADR 0010 and ADR 0057.
 
 use std::{
     fmt,
@@ -15,16 +16,16 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures::future::{Either, Ready, ready};
+use futures::future::{BoxFuture, Either};
 use parking_lot::RwLock;
 use tonic::{
     Code, Status,
-    metadata::{MetadataMap, MetadataValue},
+    metadata::{AsciiMetadataValue, MetadataMap, MetadataValue},
 };
-use tower::{Layer, Service};
+use tower::{Layer, Service, ServiceExt as _};
 use trellis_types::{GroupId, NodeId};
 
-use crate::{BootId, PeerBootIds, boot_id::BootIdError};
+use crate::{BootId, Fingerprint, NodeSecret, PeerBootIds, boot_id::BootIdError};
 
 // The gRPC metadata keys. They are part of the wire format.
 const CLUSTER_KEY: &str = "trellis-cluster";
@@ -32,7 +33,9 @@ const FROM_KEY: &str = "trellis-from";
 const TO_KEY: &str = "trellis-to";
 const FROM_BOOT_ID_KEY: &str = "trellis-from-start";
 const TO_BOOT_ID_KEY: &str = "trellis-to-start";
+const SECRET_KEY: &str = "trellis-secret";
 const REMOVED_KEY: &str = "trellis-removed";
+const NOT_ADMITTED_KEY: &str = "trellis-not-admitted";
 pub(crate) const TO_GROUP_KEY: &str = "trellis-to-group";
 
 // Only their messages identify these rejections, so the messages are part of the wire format too.
@@ -95,6 +98,7 @@ pub struct Identity {
 pub struct SharedIdentity {
     identity: Arc<RwLock<Identity>>,
     boot_ids: PeerBootIds,
+    secret: Option<NodeSecret>,
     saw_foreign_request: Arc<AtomicBool>,
 }
 
@@ -109,8 +113,16 @@ impl SharedIdentity {
         Self {
             identity: Arc::new(RwLock::new(identity)),
             boot_ids: PeerBootIds::new(boot_id),
+            secret: None,
             saw_foreign_request: Arc::default(),
         }
+    }
+
+    /// Sends `secret` with every request.
+    #[must_use]
+    pub fn with_secret(mut self, secret: NodeSecret) -> Self {
+        self.secret = Some(secret);
+        self
     }
 
     pub fn get(&self) -> Identity {
@@ -161,8 +173,66 @@ impl SharedIdentity {
                 insert(key, boot_id.to_string())?;
             }
         }
+        if let Some(secret) = &self.secret {
+            let mut value = AsciiMetadataValue::try_from(secret.to_hex())
+                .map_err(|_| Status::internal("a node's secret must be hexadecimal"))?;
+            // This keeps it out of debug output, and out of HTTP/2's compression table.
+            value.set_sensitive(true);
+            metadata.insert(SECRET_KEY, value);
+        }
         Ok(())
     }
+}
+
+/// What a request says about its sender.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    /// `NodeId(0)` if the request names no sender.
+    pub node: NodeId,
+    /// `None` if the sender is unbound.
+    pub cluster: Option<ClusterId>,
+    /// The fingerprint of the secret that the request carries.
+    pub fingerprint: Option<Fingerprint>,
+}
+
+impl Caller {
+    pub fn from_metadata(metadata: &MetadataMap) -> Self {
+        Self::from_headers(metadata.as_ref())
+    }
+
+    fn from_headers(headers: &http::HeaderMap) -> Self {
+        let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
+        let cluster = header(CLUSTER_KEY).and_then(ClusterId::parse);
+        let secret = header(SECRET_KEY).and_then(|text| NodeSecret::parse(text.as_bytes()));
+        Self {
+            node: header(FROM_KEY).and_then(parse_node_id).unwrap_or_default(),
+            cluster: cluster.filter(|cluster| *cluster != ClusterId::NONE),
+            fingerprint: secret.as_ref().map(NodeSecret::fingerprint),
+        }
+    }
+}
+
+/// Decides whose calls a node accepts.
+pub trait Admission: Send + Sync + 'static {
+    /// Whether the caller is known now. This runs for every request, so it must be quick.
+    fn is_admitted(&self, caller: &Caller) -> bool;
+
+    /// Tries briefly to recognize a caller that is not known yet. The error is sent to the caller.
+    fn wait_for(&self, caller: Caller) -> BoxFuture<'static, Result<(), Status>>;
+}
+
+/// Returns the rejection of a caller that is not admitted. Its code makes callers retry.
+pub fn not_admitted(message: String) -> Status {
+    let mut status = Status::unavailable(message);
+    status
+        .metadata_mut()
+        .insert(NOT_ADMITTED_KEY, MetadataValue::from_static("1"));
+    status
+}
+
+/// Whether `status` was created by [`not_admitted`].
+pub fn is_not_admitted(status: &Status) -> bool {
+    status.metadata().contains_key(NOT_ADMITTED_KEY)
 }
 
 /// Returns the ID of the node that sent a request, or `None` if it is missing or malformed.
@@ -213,7 +283,8 @@ fn parse_node_id(text: &str) -> Option<NodeId> {
 
 type RemovedPredicate = dyn Fn(NodeId) -> bool + Send + Sync;
 
-/// A server layer that rejects misdirected requests before any service sees them.
+/// A server layer that rejects misdirected requests and unknown callers before any service sees
+/// them.
 ///
 /// It checks these conditions in order:
 ///
@@ -221,6 +292,7 @@ type RemovedPredicate = dyn Fn(NodeId) -> bool + Send + Sync;
 /// - The cluster ID is wrong or missing, or this node is unbound: `FAILED_PRECONDITION`, with both
 ///   IDs in the message.
 /// - The receiver's node ID is wrong or missing: `NOT_FOUND`.
+/// - The sender is not admitted: the error of [`Admission::wait_for`].
 /// - Another process is accepted as the sending node: `FAILED_PRECONDITION`.
 /// - The request is addressed to another process of this node: `ABORTED`.
 ///
@@ -231,6 +303,8 @@ pub struct IdentityGuard {
     any_target_paths: &'static [&'static str],
     any_cluster_paths: &'static [&'static str],
     is_removed: Arc<RemovedPredicate>,
+    admission: Option<Arc<dyn Admission>>,
+    open_paths: &'static [&'static str],
 }
 
 impl IdentityGuard {
@@ -251,10 +325,38 @@ impl IdentityGuard {
             any_target_paths,
             any_cluster_paths,
             is_removed: Arc::new(removed),
+            admission: None,
+            open_paths: &[],
         }
     }
 
-    fn check(&self, path: &str, headers: &http::HeaderMap) -> Result<(), Status> {
+    /// Lets only the callers that `admission` admits reach a method that is not in `open_paths`.
+    #[must_use]
+    pub fn with_admission(
+        mut self,
+        admission: Arc<dyn Admission>,
+        open_paths: &'static [&'static str],
+    ) -> Self {
+        self.admission = Some(admission);
+        self.open_paths = open_paths;
+        self
+    }
+
+    /// Returns the wait for the caller's admission, or `None` if the request needs none.
+    fn pending_admission(
+        &self,
+        path: &str,
+        headers: &http::HeaderMap,
+    ) -> Option<BoxFuture<'static, Result<(), Status>>> {
+        let admission = self.admission.as_ref()?;
+        let caller = Caller::from_headers(headers);
+        if self.open_paths.contains(&path) || admission.is_admitted(&caller) {
+            return None;
+        }
+        Some(admission.wait_for(caller))
+    }
+
+    fn check_ids(&self, path: &str, headers: &http::HeaderMap) -> Result<(), Status> {
         let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let Identity { cluster, node } = self.identity.get();
 
@@ -298,10 +400,21 @@ impl IdentityGuard {
             )));
         }
 
+        Ok(())
+    }
+
+    /// This accepts the first boot ID that it sees for a node, so the caller must be admitted.
+    fn check_boot_ids(&self, path: &str, headers: &http::HeaderMap) -> Result<(), Status> {
+        if self.any_cluster_paths.contains(&path) {
+            return Ok(());
+        }
+        let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let header_boot_id = |name| header(name).and_then(BootId::parse).unwrap_or_default();
-        let Some(from) = from.filter(|_| !is_cluster_exempt) else {
+        let Some(from) = header(FROM_KEY).and_then(parse_node_id) else {
             return Ok(());
         };
+        let node = self.identity.get().node;
+        let to = header(TO_KEY).and_then(parse_node_id);
         // The receiver's boot ID is meaningful only if the request names this node.
         let expected_boot_id = if to == Some(node) {
             header_boot_id(TO_BOOT_ID_KEY)
@@ -340,157 +453,61 @@ pub struct GuardedService<S> {
     inner: S,
 }
 
+impl<S> GuardedService<S> {
+    /// Passes `request` on if `admission` and the remaining check succeed.
+    async fn call_after<B, R>(
+        self,
+        admission: BoxFuture<'static, Result<(), Status>>,
+        request: http::Request<B>,
+    ) -> Result<http::Response<R>, S::Error>
+    where
+        S: Service<http::Request<B>, Response = http::Response<R>>,
+        R: Default,
+    {
+        if let Err(status) = admission.await {
+            return Ok(status.into_http());
+        }
+        let checked = self
+            .guard
+            .check_boot_ids(request.uri().path(), request.headers());
+        if let Err(status) = checked {
+            return Ok(status.into_http());
+        }
+        self.inner.oneshot(request).await
+    }
+}
+
 impl<S, B, R> Service<http::Request<B>> for GuardedService<S>
 where
-    S: Service<http::Request<B>, Response = http::Response<R>>,
-    R: Default,
+    S: Service<http::Request<B>, Response = http::Response<R>> + Clone + Send + 'static,
+    S::Future: Send + 'static,
+    B: Send + 'static,
+    R: Default + 'static,
 {
     type Response = S::Response;
     type Error = S::Error;
-    type Future = Either<S::Future, Ready<Result<S::Response, S::Error>>>;
+    type Future = Either<S::Future, BoxFuture<'static, Result<S::Response, S::Error>>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(cx)
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        match self.guard.check(request.uri().path(), request.headers()) {
+        let path = request.uri().path();
+        let headers = request.headers();
+        let mut checked = self.guard.check_ids(path, headers);
+        if checked.is_ok() {
+            if let Some(admission) = self.guard.pending_admission(path, headers) {
+                return Either::Right(Box::pin(self.clone().call_after(admission, request)));
+            }
+            checked = self.guard.check_boot_ids(path, headers);
+        }
+        match checked {
             Ok(()) => Either::Left(self.inner.call(request)),
-            Err(status) => Either::Right(ready(Ok(status.into_http()))),
+            Err(status) => Either::Right(Box::pin(async move { Ok(status.into_http()) })),
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const LOCAL: Identity = Identity {
-        cluster: ClusterId(5),
-        node: NodeId(1),
-    };
-
-    fn guard() -> IdentityGuard {
-        IdentityGuard::new(
-            SharedIdentity::new(LOCAL),
-            &["/Hello"],
-            &["/Bind"],
-            |node| node == NodeId(666),
-        )
-    }
-
-    /// Returns the headers that node `from` of `cluster` sends to node `to`.
-    fn headers_for(cluster: u128, from: u64, to: u64) -> http::HeaderMap {
-        let identity = Identity {
-            cluster: ClusterId(cluster),
-            node: NodeId(from),
-        };
-        let mut metadata = MetadataMap::new();
-        SharedIdentity::new(identity)
-            .write_metadata(&mut metadata, NodeId(to))
-            .expect("the IDs are valid metadata");
-        metadata.into_headers()
-    }
-
-    #[test]
-    fn a_request_for_this_node_passes() {
-        assert!(guard().check("/Vote", &headers_for(5, 2, 1)).is_ok());
-    }
-
-    #[test]
-    fn a_request_from_another_cluster_is_rejected_with_both_ids() {
-        let guard = guard();
-        assert!(!guard.identity.saw_foreign_request());
-        let status = guard
-            .check("/Vote", &headers_for(6, 2, 1))
-            .expect_err("refused");
-        assert_eq!(status.code(), Code::FailedPrecondition);
-        assert_eq!(responder_cluster(&status), Some(ClusterId(5)));
-        assert!(status.message().contains(&ClusterId(6).to_string()));
-        assert!(guard.identity.saw_foreign_request());
-        assert!(guard.check("/Bind", &headers_for(6, 2, 1)).is_ok());
-    }
-
-    #[test]
-    fn a_request_for_another_node_id_is_rejected() {
-        let status = guard()
-            .check("/Vote", &headers_for(5, 2, 9))
-            .expect_err("refused");
-        assert_eq!(status.code(), Code::NotFound);
-        let status = guard()
-            .check("/Vote", &headers_for(5, 2, 0))
-            .expect_err("refused");
-        assert_eq!(status.code(), Code::NotFound);
-        assert!(guard().check("/Hello", &headers_for(5, 2, 9)).is_ok());
-        assert!(guard().check("/Hello", &headers_for(5, 2, 0)).is_ok());
-    }
-
-    #[test]
-    fn a_request_from_a_removed_node_is_rejected() {
-        let status = guard()
-            .check("/Hello", &headers_for(5, 666, 1))
-            .expect_err("refused");
-        assert!(is_sender_removed(&status));
-        assert!(guard().check("/Bind", &headers_for(6, 666, 1)).is_ok());
-    }
-
-    /// Returns the headers that node 2, with `boot_id`, sends to node 1, whose boot ID it believes
-    /// to be `to`.
-    fn headers_with_boot_ids(boot_id: u64, to: u64) -> http::HeaderMap {
-        let identity = Identity {
-            node: NodeId(2),
-            ..LOCAL
-        };
-        let node_two = SharedIdentity::with_boot_id(identity, BootId(boot_id));
-        node_two.boot_ids().accept(LOCAL.node, BootId(to));
-        let mut metadata = MetadataMap::new();
-        node_two
-            .write_metadata(&mut metadata, LOCAL.node)
-            .expect("the IDs are valid metadata");
-        metadata.into_headers()
-    }
-
-    #[test]
-    fn the_first_boot_id_of_a_node_is_accepted_until_it_is_replaced() {
-        let guard = IdentityGuard::new(
-            SharedIdentity::with_boot_id(LOCAL, BootId(11)),
-            &[],
-            &["/Hello"],
-            |_| false,
-        );
-        let passes = |boot_id, to| {
-            guard
-                .check("/Vote", &headers_with_boot_ids(boot_id, to))
-                .is_ok()
-        };
-        assert!(passes(21, 11));
-        assert!(!passes(22, 11), "a duplicate of node 2 is rejected");
-        assert!(
-            !passes(21, 12),
-            "the request is meant for a duplicate of this node"
-        );
-        assert!(passes(0, 0), "a tool sends no boot IDs");
-        assert!(
-            passes(21, 0),
-            "the sender may not know this node's boot ID yet"
-        );
-        assert!(
-            guard
-                .check("/Hello", &headers_with_boot_ids(22, 11))
-                .is_ok()
-        );
-
-        guard.identity.boot_ids().accept(NodeId(2), BootId(22));
-        assert!(
-            passes(22, 11) && !passes(21, 11),
-            "the second process has replaced the first"
-        );
-    }
-
-    #[test]
-    fn an_unbound_node_rejects_a_request_from_another_unbound_node() {
-        let guard = guard();
-        guard.identity.set_cluster(ClusterId::NONE);
-        assert!(guard.check("/Vote", &headers_for(0, 2, 1)).is_err());
-    }
-}
+mod tests;

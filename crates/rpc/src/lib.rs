@@ -2,7 +2,7 @@
 //!
 //! [`pb`] is generated from `proto/`, and [`codec`] converts its messages to and from the types of
 //! [`trellis_queue`]. [`Peers`] opens connections over a [`Network`], and [`IdentityGuard`] rejects
-//! requests that are meant for another node or cluster.
+//! requests that are meant for another node or cluster, or whose sender is not admitted.
 //!
 //! This crate has no job or Raft logic. Its formats are protobuf with numbered fields, so they do
 //! not depend on Rust names. See design 2, 5 and 12.
@@ -14,17 +14,20 @@ mod dns;
 mod identity;
 mod network;
 mod peer_channel;
+mod secret;
 mod streamed_calls;
 mod tls;
 
 pub use boot_id::{BootId, PeerBootIds};
 pub use channels::{ChannelKind, Peers, Reachability, server_builder};
 pub use identity::{
-    ClusterId, Identity, IdentityGuard, NOT_SHARDED, SharedIdentity, check_receiver_group,
-    is_sender_removed, responder_cluster, sender_cluster, sender_node,
+    Admission, Caller, ClusterId, Identity, IdentityGuard, NOT_SHARDED, SharedIdentity,
+    check_receiver_group, is_not_admitted, is_sender_removed, not_admitted, responder_cluster,
+    sender_cluster, sender_node,
 };
 pub use network::{Incoming, Network, PeerStream, TcpNetwork, TlsStatus};
 pub use peer_channel::PeerChannel;
+pub use secret::{Fingerprint, KnownPeer, NodeSecret};
 pub use streamed_calls::StreamedCalls;
 pub use tls::{TLS_FAILURE, TlsNetwork};
 

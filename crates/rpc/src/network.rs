@@ -54,6 +54,12 @@ pub trait Network: Send + Sync + 'static {
     /// Listens on `address`. Fails if the port cannot be bound.
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>>;
 
+    /// Whether the operator has chosen which machines may connect, with `peer_allow` or by
+    /// requiring TLS.
+    fn restricts_peers(&self) -> bool {
+        false
+    }
+
     /// Returns the TLS mode and the addresses for which it fell back to plaintext. The default
     /// reports that TLS is off.
     fn tls_status(&self) -> TlsStatus {
@@ -123,6 +129,10 @@ impl Network for TcpNetwork {
 
     fn forget_address(&self, address: &str) {
         self.dns.forget(address);
+    }
+
+    fn restricts_peers(&self) -> bool {
+        !self.allow.is_empty()
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>> {

@@ -157,6 +157,10 @@ impl Network for TlsNetwork {
         .boxed()
     }
 
+    fn restricts_peers(&self) -> bool {
+        self.0.required || self.0.tcp.restricts_peers()
+    }
+
     fn tls_status(&self) -> TlsStatus {
         TlsStatus {
             mode: if self.0.required {

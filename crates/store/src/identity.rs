@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prost::Message;
-use trellis_rpc::ClusterId;
+use trellis_rpc::{ClusterId, KnownPeer, NodeSecret, pb};
 use trellis_types::{Epoch, NodeId};
 
 use crate::codec;
@@ -45,6 +45,11 @@ pub struct StoredIdentity {
     /// Whether the node has run with a configuration that listed no other node. Releases before
     /// 0.9.0 do not record this, and drop the record.
     pub has_run_without_peers: bool,
+    /// The secret that the node's requests carry. It is `None` before the first start, and after a
+    /// release before 0.9.0 has run, which drops it together with `known_peers`.
+    pub secret: Option<NodeSecret>,
+    /// The nodes whose calls this one admits.
+    pub known_peers: Vec<KnownPeer>,
 }
 
 /// The protobuf encoding of [`StoredIdentity`].
@@ -80,6 +85,11 @@ struct IdentityRecord {
     unbound_from: Vec<u8>,
     #[prost(bool, tag = "12")]
     has_run_without_peers: bool,
+    /// Thirty-two bytes, or empty.
+    #[prost(bytes = "vec", tag = "13")]
+    secret: Vec<u8>,
+    #[prost(message, repeated, tag = "14")]
+    known_peers: Vec<pb::KnownPeer>,
 }
 
 const VALUE_NAME: &str = "identity";
@@ -130,6 +140,8 @@ impl IdentityStore {
                     last_location: Vec::new(),
                     unbound_from: None,
                     has_run_without_peers: false,
+                    secret: None,
+                    known_peers: Vec::new(),
                 };
                 write(engine.as_ref(), &generated).map_err(to_open_error)?;
                 generated
@@ -255,6 +267,15 @@ impl IdentityStore {
             .map(drop)
     }
 
+    /// Stores the node's secret and the nodes that it admits, in one write.
+    pub fn set_admission(&self, secret: NodeSecret, known_peers: Vec<KnownPeer>) -> io::Result<()> {
+        self.update(|identity| {
+            identity.secret = Some(secret);
+            identity.known_peers = known_peers;
+        })
+        .map(drop)
+    }
+
     fn update(&self, modify: impl FnOnce(&mut StoredIdentity)) -> io::Result<StoredIdentity> {
         self.state.failure.check()?;
         let mut current = self.state.current.lock();
@@ -312,6 +333,11 @@ fn encode(identity: &StoredIdentity) -> Vec<u8> {
         last_location: identity.last_location.clone(),
         unbound_from: bytes(identity.unbound_from),
         has_run_without_peers: identity.has_run_without_peers,
+        secret: identity
+            .secret
+            .map(|secret| secret.0.to_vec())
+            .unwrap_or_default(),
+        known_peers: identity.known_peers.iter().map(Into::into).collect(),
     }
     .encode_to_vec()
 }
@@ -340,6 +366,8 @@ fn decode(raw: &[u8]) -> io::Result<StoredIdentity> {
         last_location: record.last_location,
         unbound_from: cluster(&record.unbound_from)?,
         has_run_without_peers: record.has_run_without_peers,
+        secret: record.secret.try_into().ok().map(NodeSecret),
+        known_peers: record.known_peers.into_iter().map(Into::into).collect(),
     })
 }
 
@@ -349,6 +377,30 @@ mod tests {
 
     use super::*;
     use crate::{Store, StoreOptions, read_clock_checkpoint, write_clock_checkpoint};
+
+    #[test]
+    fn the_secret_and_the_known_peers_survive_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Store::open(dir.path(), StoreOptions::default()).unwrap();
+        let secret = NodeSecret([1; 32]);
+        let peer = |node, fingerprint| KnownPeer {
+            node: NodeId(node),
+            fingerprint,
+            address: format!("n{node}:1"),
+            is_named: node == 2,
+        };
+        let peers = vec![peer(2, Some(secret.fingerprint())), peer(3, None)];
+        let store = open();
+        assert_eq!(store.identity.secret, None);
+        store
+            .identity_store
+            .set_admission(secret, peers.clone())
+            .unwrap();
+        drop(store);
+        let store = open();
+        assert_eq!(store.identity.secret, Some(secret));
+        assert_eq!(store.identity.known_peers, peers);
+    }
 
     #[test]
     fn a_start_of_an_earlier_release_invalidates_the_clock_checkpoint() {

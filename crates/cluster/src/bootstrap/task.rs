@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use tracing::info;
 use trellis_consensus::Member;
 use trellis_queue::FEATURE_LEVEL;
-use trellis_rpc::{ClusterId, is_sender_removed, pb};
+use trellis_rpc::{ClusterId, is_not_admitted, is_sender_removed, pb};
 use trellis_types::NodeId;
 
 use super::plan::{BootstrapStep, DiscoveryRound, Seed};
@@ -271,6 +271,11 @@ async fn join(
                 context.stop(error.clone().into());
                 error.to_string()
             }
+            Err(CallError::Failed(status)) if is_not_admitted(&status) => format!(
+                "{address} has not admitted this node yet; if that cluster does not list its address, run `trellis \
+                 member add {}` there",
+                context.address
+            ),
             Err(CallError::Failed(status)) => format!("{address}: {}", describe_rpc_error(&status)),
             Err(CallError::TimedOut) => format!("{address} does not respond"),
         };

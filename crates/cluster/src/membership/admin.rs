@@ -12,7 +12,10 @@ use tonic::Status;
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Member, time};
 use trellis_queue::LeaderCommand;
-use trellis_rpc::pb::{self, peer_client::PeerClient};
+use trellis_rpc::{
+    is_not_admitted,
+    pb::{self, peer_client::PeerClient},
+};
 use trellis_types::{NodeId, manual_link};
 
 use super::{
@@ -21,6 +24,7 @@ use super::{
 };
 use crate::{
     AdminError, ClusterContext,
+    admission::search::trust,
     assessment::{current, verdict::check_removal_leaves_majority},
     convert,
     health::{contact::Contacts, greetings::greet},
@@ -168,7 +172,7 @@ pub(crate) async fn add_learner(
     Ok(format!("added {name} ({id}) as a learner"))
 }
 
-/// Invites the node at `address`, which then sends its own join request.
+/// Invites and admits the node at `address`, which then sends its own join request.
 async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
     let cluster = context
         .cluster()
@@ -194,6 +198,13 @@ async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
     );
     let pb::InviteReply { node, name, error } = match call.await {
         Ok(reply) => reply,
+        Err(CallError::Failed(status)) if is_not_admitted(&status) => {
+            return Err(AdminError::retryable(format!(
+                "the node at {address} has not found this cluster at the addresses in its initial_members or join; \
+                 correct them, or run `trellis member trust {}` on that node",
+                context.address
+            )));
+        }
         Err(CallError::Failed(status)) => {
             return Err(AdminError::retryable(format!(
                 "no waiting node responds at {address}: {}; expected its peer address (peer_address or peer_listen, \
@@ -205,10 +216,13 @@ async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
             return Err(AdminError::retryable(format!("{address} does not respond")));
         }
     };
-    match error {
-        Some(reason) => Err(AdminError::permanent(reason)),
-        None => Ok(format!("invited {name} ({}) to join", NodeId(node))),
+    if let Some(reason) = error {
+        return Err(AdminError::permanent(reason));
     }
+    // This follows the invitation, so that a refused one changes nothing. The node repeats its
+    // request until it is admitted.
+    trust(context, address).await?;
+    Ok(format!("invited {name} ({}) to join", NodeId(node)))
 }
 
 /// Takes the next step of a removal: drains the member if it is reachable, and then removes it. The

@@ -148,6 +148,16 @@ pub(crate) async fn add_member(
     .await
 }
 
+pub(crate) async fn trust(
+    State(state): State<AdminState>,
+    JsonBody(body): JsonBody<NewMember>,
+) -> Response {
+    run_change(&state, |cluster| async move {
+        cluster.trust(&body.address).await
+    })
+    .await
+}
+
 pub(crate) async fn remove_member(
     State(state): State<AdminState>,
     Path(member): Path<String>,

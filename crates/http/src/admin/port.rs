@@ -154,6 +154,7 @@ fn routes(state: AdminState, access: AccessControl) -> Router {
         .route("/v1/upgrade/finish", post(actions::finish_upgrade))
         .route("/v1/drain", post(actions::drain))
         .route("/v1/snapshot", post(actions::snapshot))
+        .route("/v1/trust", post(actions::trust))
         .route("/v1/unbind", post(actions::unbind))
         .route("/v1/rebuild", post(actions::rebuild))
         .route_layer(middleware::from_fn_with_state(

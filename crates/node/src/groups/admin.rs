@@ -20,7 +20,8 @@ use trellis_types::{GroupId, QueuePattern, limits, shell_word};
 
 use super::{
     adopt::{
-        absent_group_advice, adopt, adopt_in_group, stranded_in_group, wait_for_feature_level,
+        absent_group_advice, adopt, adopt_in_group, check_admission, stranded_in_group,
+        wait_for_feature_level,
     },
     replace::replace,
     reunion::{AWAITS_SHARDS, reunite},
@@ -210,6 +211,7 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     }
     let last = table.groups.iter().map(|group| group.number.0).max();
     let number = group_id(u32::from(last.unwrap_or_default()) + 1)?;
+    check_admission(context, address).await?;
     let mut groups = table.groups.clone();
     let nodes = target.addresses.len();
     groups.push(GroupEntry {

@@ -9,7 +9,10 @@ use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, forward_target, prop
 use trellis_queue::{
     GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingTable, SERVING_LEVEL, TubeCursor,
 };
-use trellis_rpc::pb::{self, adopt_reply};
+use trellis_rpc::{
+    is_not_admitted,
+    pb::{self, adopt_reply},
+};
 use trellis_types::{GroupId, limits, manual_link};
 
 use super::{
@@ -45,7 +48,29 @@ pub(super) fn adopt_request(number: GroupId, table: Option<&RoutingTable>) -> pb
         hops_left: HOPS_MAX,
         skip_ids: 0,
         find_stranded: false,
+        requires_admission: false,
     }
+}
+
+/// Fails unless the cluster at `address` admits this node, as it must before it accepts a table.
+pub(super) async fn check_admission(
+    context: &ClusterContext,
+    address: &str,
+) -> Result<(), AdminError> {
+    let request = pb::AdoptRequest {
+        requires_admission: true,
+        ..adopt_request(GroupId(0), None)
+    };
+    send_adopt(context, address, request).await.map(drop)
+}
+
+/// Says how to make the cluster at `address` admit this one.
+pub(super) fn describe_not_admitted(context: &ClusterContext, address: &str) -> String {
+    let own = context.membership().members.remove(&context.id());
+    let own = own.map_or_else(|| "HOST:PORT".to_owned(), |member| member.address);
+    format!(
+        "the cluster at {address} has not admitted this one: run `trellis member trust {own}` on one of its nodes"
+    )
 }
 
 /// Sends `request` to an address at which a node has responded before.
@@ -67,6 +92,11 @@ async fn call_adopt(
     let response = async { link_client(context, address)?.adopt(request).await };
     let reply = match timeout(ADOPT_TIMEOUT, response).await {
         Ok(Ok(reply)) => reply.into_inner(),
+        Ok(Err(status)) if is_not_admitted(&status) => {
+            return Err(AdminError::retryable(describe_not_admitted(
+                context, address,
+            )));
+        }
         Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
             return Err(AdminError::retryable(format!(
                 "the cluster at {address} does not accept this one: {}",

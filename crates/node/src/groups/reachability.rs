@@ -9,10 +9,10 @@ use tonic::Code;
 use tracing::{info, warn};
 use trellis_consensus::time;
 use trellis_queue::GroupEntry;
-use trellis_rpc::pb;
+use trellis_rpc::{is_not_admitted, pb};
 use trellis_types::GroupId;
 
-use super::{Groups, outages::CheckFailure};
+use super::{Groups, adopt::describe_not_admitted, outages::CheckFailure};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -147,6 +147,12 @@ async fn check_node(
                     "the cluster at {address} does not accept this one as shard {home}; after a restore or recovery, \
                      run `trellis group replace`, unless it is only a test"
                 ),
+                is_other_copy: false,
+            }));
+        }
+        Ok(Err(status)) if is_not_admitted(&status) => {
+            return Err(Some(CheckFailure {
+                reason: describe_not_admitted(&groups.context, address),
                 is_other_copy: false,
             }));
         }

@@ -11,7 +11,7 @@ use trellis_rpc::{Reachability, pb};
 use trellis_types::{GroupId, limits, manual_link};
 
 use super::{
-    adopt::{adopt, adopt_in_group, adopt_request, send_adopt},
+    adopt::{adopt, adopt_in_group, adopt_request, check_admission, send_adopt},
     lineage::Lineage,
     merge::{GroupView, Views},
     replace_report::report,
@@ -145,6 +145,10 @@ impl Replacement<'_> {
         };
         self.check(&views.merged(), views.is_replaced(theirs.entry.cluster_id))
             .await?;
+        // A copy that does not accept this cluster yet will admit it when it does.
+        if theirs.lineage.trusts(ours.entry.cluster_id) {
+            check_admission(context, self.address).await?;
+        }
         views.others.push(theirs.clone());
         let mut table = current_table(context)?;
         // A group that the table lacks was added after the backup, which may even precede the first

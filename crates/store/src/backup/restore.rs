@@ -181,6 +181,8 @@ fn unpack<R: Read>(
         last_location: Vec::new(),
         unbound_from: None,
         has_run_without_peers: false,
+        secret: None,
+        known_peers: Vec::new(),
     };
     let mut finish = || {
         state.finish(&mut machine, &history, &header, node.downtime)?;

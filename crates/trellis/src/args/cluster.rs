@@ -29,6 +29,16 @@ pub(crate) enum MemberCommand {
         #[command(flatten)]
         admin: AdminArgs,
     },
+    /// Accept calls from the nodes of another cluster.
+    ///
+    /// Run this on a new shard before `group add`, with the address of a node of shard 0. That
+    /// cluster gets full access to this one. The command needs no leader.
+    Trust {
+        /// Peer address of any node of that cluster, as HOST:PORT.
+        address: String,
+        #[command(flatten)]
+        admin: NodeArgs,
+    },
     /// Remove a member permanently.
     ///
     /// A reachable member is drained first, which takes up to its `drain_timeout_s`. Its ID is

@@ -24,7 +24,7 @@ const READ_ONLY: &str = "status, top, health, completions, config check, config 
 
 /// Commands that start or reconfigure nodes, or that a healthy node never refuses.
 const EXEMPT: &str = "serve, local, proxy, idle, restore, recover, rebuild, drain, scale, snapshot, upgrade finish, member add, \
-    member unbind, group add, group replace, outgoing pause, outgoing resume";
+    member trust, member unbind, group add, group replace, outgoing pause, outgoing resume";
 
 /// The fixture has one shard, so `tests/e2e/cli/relocation` tests the dry run of this command.
 const NEEDS_SHARDS: &str = "tubes relocate";

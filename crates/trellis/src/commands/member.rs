@@ -34,6 +34,10 @@ pub(super) fn run(command: MemberCommand) -> Result<(), Failure> {
             let body = json!({ "address": address });
             print_result(admin.connect()?.post("/v1/members", &body)?)
         }
+        MemberCommand::Trust { address, admin } => {
+            let body = json!({ "address": address });
+            print_result(admin.connect()?.post("/v1/trust", &body)?)
+        }
         MemberCommand::Remove {
             member,
             force,

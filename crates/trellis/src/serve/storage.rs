@@ -36,6 +36,8 @@ impl Identity for DiskIdentity {
             awaits_initial_members: stored.admits_initial_members,
             replaced_cluster: stored.replaced_cluster,
             has_run_without_peers: stored.has_run_without_peers,
+            secret: stored.secret,
+            known_peers: stored.known_peers,
         }
     }
 
@@ -55,6 +57,7 @@ impl Identity for DiskIdentity {
             IdentityChange::FormerAddress(address) => self.0.set_former_address(address)?,
             IdentityChange::InitialMembersJoined => self.0.stop_admitting_members()?,
             IdentityChange::RanWithoutPeers => self.0.record_run_without_peers()?,
+            IdentityChange::Admission(secret, peers) => self.0.set_admission(secret, peers)?,
         }
         Ok(self.get())
     }

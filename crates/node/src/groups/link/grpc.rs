@@ -3,8 +3,9 @@
 
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
+use trellis_cluster::require_admission;
 use trellis_rpc::{
-    NOT_SHARDED, check_receiver_group,
+    Caller, NOT_SHARDED, check_receiver_group,
     pb::{self, link_server::Link},
     sender_cluster,
 };
@@ -101,11 +102,15 @@ impl Link for LinkService {
         &self,
         request: Request<pb::AdoptRequest>,
     ) -> Result<Response<pb::AdoptReply>, Status> {
-        // Any cluster may read the status. One without a routing table accepts any table, so that
-        // it can be added.
+        // Anyone may read the status. A cluster without a routing table accepts one from any node
+        // that it admits, so that it can be added.
         let has_table = with_machine(&self.0.context, |machine| machine.routing().is_some());
         if request.get_ref().table.is_some() && has_table != Some(false) {
             self.check(request.metadata(), Lineage::trusts)?;
+        }
+        if request.get_ref().table.is_some() || request.get_ref().requires_admission {
+            let caller = Caller::from_metadata(request.metadata());
+            require_admission(&self.0.context, caller).await?;
         }
         serve_adopt(&self.0.context, request.into_inner())
             .await

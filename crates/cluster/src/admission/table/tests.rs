@@ -1,0 +1,146 @@
+use trellis_rpc::NodeSecret;
+
+use super::*;
+
+const OURS: ClusterId = ClusterId(1);
+const OTHER: ClusterId = ClusterId(2);
+
+fn address(node: u8) -> String {
+    format!("n{node}:1")
+}
+
+fn id(node: u8) -> NodeId {
+    NodeId(node.into())
+}
+
+fn addresses(nodes: &[u8]) -> BTreeMap<NodeId, String> {
+    let pairs = nodes.iter().map(|node| (id(*node), address(*node)));
+    pairs.collect()
+}
+
+fn known(node: u8) -> KnownPeer {
+    KnownPeer {
+        node: id(node),
+        fingerprint: Some(NodeSecret([node; 32]).fingerprint()),
+        address: address(node),
+        is_named: false,
+    }
+}
+
+/// The view of node 1, whose cluster has the members 1, 2 and 3.
+fn view() -> LocalView {
+    LocalView {
+        node: id(1),
+        cluster: Some(OURS),
+        members: addresses(&[1, 2, 3]),
+        shards: Some(BTreeMap::new()),
+        ..LocalView::default()
+    }
+}
+
+/// The reply of a node that knows all of its `members`.
+fn reply(node: u8, cluster: ClusterId, members: &[u8]) -> Reply {
+    Reply {
+        node: id(node),
+        cluster: Some(cluster),
+        fingerprint: known(node).fingerprint,
+        members: addresses(members),
+        known: members.iter().copied().map(known).collect(),
+    }
+}
+
+fn admitted(table: &mut PeerTable, view: &LocalView) -> Vec<u64> {
+    table.prune(view);
+    table.peers.keys().map(|node| node.0).collect()
+}
+
+#[test]
+fn a_member_introduces_one_that_the_log_lacks_until_it_is_retired() {
+    let mut view = view();
+    let mut table = PeerTable::default();
+    table.record(&address(2), &reply(2, OURS, &[1, 2, 3, 4]), &view);
+    assert_eq!(admitted(&mut table, &view), [2, 3, 4]);
+    assert!(table.expected(&view).contains(&address(4)));
+
+    view.retired.insert(id(4));
+    assert_eq!(admitted(&mut table, &view), [2, 3]);
+    assert!(!table.expected(&view).contains(&address(4)));
+}
+
+#[test]
+fn only_a_node_itself_changes_its_fingerprint() {
+    let view = view();
+    let mut table = PeerTable::default();
+    table.record(&address(2), &reply(2, OURS, &[1, 2, 3]), &view);
+    assert!(table.unresolved(&view).is_empty());
+    let rolled_back = Reply {
+        fingerprint: None,
+        ..reply(3, OURS, &[1, 2, 3])
+    };
+    table.record(&address(3), &rolled_back, &view);
+    table.record(&address(2), &reply(2, OURS, &[1, 2, 3]), &view);
+    assert_eq!(table.unresolved(&view), BTreeSet::from([address(3)]));
+
+    table.record(&address(3), &reply(3, OURS, &[1, 2, 3]), &view);
+    assert_eq!(table.peers[&id(3)], known(3));
+}
+
+#[test]
+fn an_unrelated_cluster_at_a_members_address_changes_nothing() {
+    let view = view();
+    let mut table = PeerTable::default();
+    table.record(&address(2), &reply(2, OURS, &[1, 2, 3]), &view);
+    table.record(&address(3), &reply(7, OTHER, &[7, 8]), &view);
+    assert_eq!(admitted(&mut table, &view), [2, 3]);
+    assert!(!table.expected(&view).contains(&address(8)));
+}
+
+#[test]
+fn a_named_cluster_is_admitted_across_a_restart_until_its_shard_is_removed() {
+    let mut view = view();
+    let mut table = PeerTable::default();
+    table.name("alias:1", &reply(7, OTHER, &[7, 8]), &view);
+    table.replies.clear();
+    assert_eq!(admitted(&mut table, &view), [7, 8]);
+
+    view.shards = Some(BTreeMap::from([(OTHER, vec![address(7), address(8)])]));
+    assert_eq!(admitted(&mut table, &view), [7, 8]);
+    for node in [7, 8] {
+        table.record(&address(node), &reply(node, OTHER, &[7, 8]), &view);
+    }
+    view.shards = None;
+    assert_eq!(admitted(&mut table, &view), [7, 8]);
+    view.shards = Some(BTreeMap::new());
+    assert!(admitted(&mut table, &view).is_empty());
+}
+
+#[test]
+fn a_node_that_is_named_on_another_member_is_admitted_while_that_lasts() {
+    let view = view();
+    let mut table = PeerTable::default();
+    let mut with_name = reply(2, OURS, &[1, 2, 3]);
+    with_name.known.push(KnownPeer {
+        is_named: true,
+        ..known(7)
+    });
+    table.record(&address(2), &with_name, &view);
+    table.record(&address(7), &reply(7, OTHER, &[7, 8]), &view);
+    assert_eq!(admitted(&mut table, &view), [2, 3, 7, 8]);
+
+    table.record(&address(2), &reply(2, OURS, &[1, 2, 3]), &view);
+    assert_eq!(admitted(&mut table, &view), [2, 3]);
+}
+
+#[test]
+fn a_replaced_node_of_another_shard_is_dropped() {
+    let mut view = view();
+    view.shards = Some(BTreeMap::from([(OTHER, vec![address(7)])]));
+    let mut table = PeerTable::default();
+    table.record(&address(7), &reply(7, OTHER, &[7]), &view);
+    let replacement = Reply {
+        members: BTreeMap::from([(id(9), address(7))]),
+        ..reply(9, OTHER, &[])
+    };
+    table.record(&address(7), &replacement, &view);
+    assert_eq!(admitted(&mut table, &view), [9]);
+}
