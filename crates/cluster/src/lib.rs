@@ -40,9 +40,9 @@
 //! 5. The leader *retires* the old ID. If the old node ever returns, it learns of this and stops.
 //!
 //! An unreachable voter is never removed unless a replacement arrives or an operator asks. A node
-//! with a new name joins in the same way, but needs the `join` setting or an invitation. Every
-//! change needs a leader, so a majority of voters must be running. See `bootstrap` for the new
-//! node's side, and `membership` for the leader's.
+//! with a new name joins in the same way, but needs the `join` setting or an invitation. One at an
+//! unlisted address needs an invitation. Every change needs a leader, so a majority of voters must
+//! be running. See `bootstrap` for the new node's side, and `membership` for the leader's.
 //!
 //! # Every start
 //!

@@ -20,7 +20,7 @@ impl NodeSecret {
     }
 
     /// Returns the form that requests carry.
-    pub fn to_hex(&self) -> String {
+    pub fn to_hex(self) -> String {
         hex::encode(self.0)
     }
 

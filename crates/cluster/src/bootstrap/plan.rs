@@ -223,7 +223,7 @@ impl BootstrapConfig {
         }
         BootstrapStep::Wait(format!(
             "cluster {cluster} exists and has no member named {:?}; to add this node, run `trellis member add` on \
-             that cluster, or start this node with `join`",
+             that cluster",
             self.name,
         ))
     }

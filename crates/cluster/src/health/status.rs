@@ -246,6 +246,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
     let data_plane = context.data_plane.get();
     let incarnation = data_plane.and_then(|data_plane| data_plane.incarnation());
     let health = health(context);
+    let old_peers = old_peers::names(&context.admission.known.borrow(), &membership);
     Status {
         node: own_id.to_string(),
         name: context.name().to_owned(),
@@ -323,7 +324,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
             .and_then(|(report, _)| report.disk.if_known()),
         peer_tls: context.peers.tls_status().mode.as_str(),
         peer_tls_next: tls::next_step(context),
-        old_peers: old_peers::names(&context.admission.known.borrow(), &membership),
+        old_peers,
         assessment: current::get(context),
         members: members.collect(),
     }

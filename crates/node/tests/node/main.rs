@@ -1,5 +1,6 @@
 //! Tests of nodes in the in-process clusters of `trellis_harness`.
 
+mod admission;
 mod bootstrap;
 mod census;
 mod failover;

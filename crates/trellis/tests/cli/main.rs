@@ -6,5 +6,6 @@ mod guards;
 mod image;
 mod options;
 mod process;
+mod secret;
 mod shell;
 mod three_machines;

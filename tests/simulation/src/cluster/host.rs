@@ -107,6 +107,8 @@ pub(super) struct Host {
     pub(super) name: String,
     /// For a duplicate, the name of the node whose disk was copied to this host.
     pub(super) copy_of: Option<String>,
+    /// The name under which the network knows the host, if that is no longer `name`.
+    pub(super) moved_to: Option<String>,
     pub(super) id: HostId,
     pub(super) dir: DataDir,
     pub(super) initial_members: Vec<String>,
@@ -192,7 +194,7 @@ impl Host {
             .start_paused(true)
             .build()
             .map_err(|error| error.to_string())?;
-        net.power_on(self.id, &self.name);
+        net.power_on(self.id, self.network_name());
         let started_at_ms = net.now();
         let clock_start = runtime.block_on(async { Instant::now() });
         let parts = self.boot_parts();
@@ -227,6 +229,10 @@ impl Host {
         Ok(())
     }
 
+    fn network_name(&self) -> &str {
+        self.moved_to.as_ref().unwrap_or(&self.name)
+    }
+
     fn boot_parts(&self) -> BootParts<MemoryLog> {
         let seed = |name: &String| Seed {
             name: name.clone(),
@@ -248,8 +254,9 @@ impl Host {
             consensus: ConsensusSettings::default(),
             members: MemberSettings {
                 name: self.copy_of.as_ref().unwrap_or(&self.name).clone(),
-                listen: SocketAddr::from(([127, 0, 0, 1], 11_301)),
-                address: address(&self.name),
+                // On loopback, the node would admit everyone.
+                listen: SocketAddr::from(([0, 0, 0, 0], 11_301)),
+                address: address(self.network_name()),
                 initial_members: self.initial_members.iter().map(seed).collect(),
                 join: self.join.iter().map(|name| address(name)).collect(),
                 rejoin: self.rejoin,

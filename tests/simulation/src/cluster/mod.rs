@@ -9,7 +9,8 @@
 //!
 //! Clients use the same network and record their requests and replies in a history, while the
 //! nemesis injects faults. After the faults end, the cluster must recover and drain all jobs, and
-//! the history must pass the checker.
+//! the history must pass the checker. Every node enforces admission, and a stranger keeps trying to
+//! get in.
 //!
 //! Each source of nondeterminism is controlled:
 //!
@@ -50,6 +51,7 @@ mod run;
 mod schedule;
 mod seeds;
 mod shards;
+mod stranger;
 mod variant;
 mod webhooks;
 mod world;

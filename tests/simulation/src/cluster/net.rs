@@ -394,6 +394,11 @@ impl Net {
         state.names.insert(name.to_owned(), host);
     }
 
+    /// Makes `name` resolve to no host.
+    pub(super) fn forget_name(&self, name: &str) {
+        self.0.lock().names.remove(name);
+    }
+
     /// Makes the host fail to resolve any name from now on.
     pub(super) fn break_dns(&self, host: HostId) {
         self.0.lock().hosts.entry(host).or_default().has_no_dns = true;

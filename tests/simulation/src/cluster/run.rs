@@ -36,7 +36,7 @@ use super::{
     proxy,
     recovery::{RECOVERY_TIMEOUT_MS, all_are_voters, all_converged, all_ready},
     schedule::{self, Injected},
-    shards,
+    shards, stranger,
     variant::{RunKind, Variant},
     world::World,
 };
@@ -253,6 +253,7 @@ fn run_phases(
     if config.is_sharded() && !shards::join_clusters(world) {
         return abort_run(world, "the two shards have not joined");
     }
+    let refusals = stranger::start(world, config.seed);
 
     if variant.has_deposed_leader {
         deposed_leader::run(world);
@@ -329,6 +330,9 @@ fn run_phases(
     scenarios.abort();
     if !world.run_until(10_000, all_converged) {
         return abort_run(world, "the nodes do not converge");
+    }
+    if refusals.load(Ordering::Relaxed) == 0 {
+        return abort_run(world, "no node has refused the stranger");
     }
     record_final_states(world)
 }

@@ -109,6 +109,13 @@ pub(super) fn join_clusters(world: &mut World) -> bool {
     let mut patterns: Vec<_> = tubes.iter().map(ToString::to_string).collect();
     patterns.push(format!("{QUEUE_PREFIX}1*"));
     let rule_count = patterns.len();
+    // The operator names shard 0 to another node than the one that `group add` calls.
+    let shard_0 = address(&world.hosts[1].name);
+    world.hosts[SHARD_NODES + 1].spawn(|node| async move {
+        while node.cluster().trust(&shard_0).await.is_err() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    });
     let peer = address(&world.hosts[SHARD_NODES].name);
     world.hosts[0].spawn(|node| async move {
         let retry_delay = Duration::from_secs(1);

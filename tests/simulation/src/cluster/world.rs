@@ -138,6 +138,7 @@ impl World {
         self.hosts.push(Host {
             name: name.to_owned(),
             copy_of: None,
+            moved_to: None,
             id: host_id,
             dir: DataDir::empty(node_id),
             initial_members,
@@ -316,6 +317,7 @@ impl World {
         }
         if self.now.is_multiple_of(SAMPLE_INTERVAL_MS) {
             self.sample_nodes();
+            self.invite_waiting_nodes();
         }
     }
 
@@ -335,6 +337,25 @@ impl World {
             self.tick();
         }
         condition(self)
+    }
+
+    /// Acts as an operator who repeats `trellis member add` for each added node until it has
+    /// joined. The initial members must be admitted without that.
+    fn invite_waiting_nodes(&self) {
+        for added in self.hosts.iter().skip(self.clients.nodes.len()) {
+            if added.join.is_empty() || added.frozen || added.suspended {
+                continue;
+            }
+            let is_waiting = added
+                .status()
+                .is_some_and(|status| status.stage == "forming");
+            if is_waiting && let Some(leader) = self.leader() {
+                let address = host::address(&added.name);
+                self.hosts[leader].spawn(|node| async move {
+                    drop(node.cluster().add_member(&address).await);
+                });
+            }
+        }
     }
 
     /// Kills the processes that have fail-stopped, and records each unexpected stop as a violation.

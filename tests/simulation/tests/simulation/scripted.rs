@@ -3,6 +3,11 @@
 use trellis_sim::cluster::scripted;
 
 #[test]
+fn a_moved_member_is_admitted_even_by_a_node_that_it_never_met() {
+    scripted::a_moved_member_is_admitted_even_by_a_node_that_it_never_met();
+}
+
+#[test]
 fn a_stale_disk_fault_can_be_healed_at_any_time() {
     scripted::a_stale_disk_fault_can_be_healed_at_any_time();
 }

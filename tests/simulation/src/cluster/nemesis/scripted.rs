@@ -14,6 +14,7 @@ use trellis_checker::{
 use trellis_cluster::{AdminError, Identity as _, IdentityChange};
 use trellis_node::Node;
 
+pub use self::admission::a_moved_member_is_admitted_even_by_a_node_that_it_never_met;
 pub use self::clients::{
     a_pull_that_commits_after_its_error_hides_no_message,
     a_stop_answers_forwarded_requests_and_closes_their_connections,
@@ -44,6 +45,7 @@ use super::{
     disk_replacement::restart_with_stale_disk,
 };
 
+mod admission;
 mod clients;
 mod founders;
 mod maintenance;
@@ -246,6 +248,9 @@ pub fn a_restored_shard_0_keeps_later_placements_across_a_crash() {
             wait_until_all_ready(world);
         };
         start_all(&mut world);
+        administer(&mut world, shard_1, |node| async move {
+            node.cluster().trust(&address("trellis-0")).await
+        });
         administer(&mut world, 0, |node| async move {
             node.groups().add_group(&address("s1")).await?;
             node.groups().place_tubes("old", &[1], 0).await

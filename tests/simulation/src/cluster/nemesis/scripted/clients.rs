@@ -54,6 +54,9 @@ pub(super) fn start_two_shards() -> World {
         world.start(host);
     }
     wait_until_all_ready(&mut world);
+    administer(&mut world, FAR_HOSTS[1], |node| async move {
+        node.cluster().trust(&address("trellis-0")).await
+    });
     administer(&mut world, 0, |node| async move {
         node.groups().add_group(&address("far-3")).await?;
         node.groups().place_tubes("far*", &[1], 0).await

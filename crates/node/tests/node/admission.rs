@@ -1,0 +1,236 @@
+//! Tests of what a caller that is not admitted can do on the peer port.
+
+use std::{collections::BTreeSet, fs, io, net::SocketAddr, sync::Arc, time::Duration};
+
+use futures::future::{BoxFuture, join_all};
+use tokio::time::{Instant, sleep};
+use tonic::{Request, client::Grpc};
+use tonic_prost::ProstCodec;
+use trellis_cluster::{DiskThreshold, Identity as _, MemberSettings};
+use trellis_consensus::ConsensusSettings;
+use trellis_harness::{WAIT_TIMEOUT, nodes::Cluster};
+use trellis_node::{BootParts, Environment, Node, NodeSettings, boot_with};
+use trellis_rpc::{
+    ChannelKind, Identity, Incoming, Network, NodeSecret, PeerChannel, PeerStream, Peers,
+    SharedIdentity, TcpNetwork, is_not_admitted,
+    pb::{self, link_client::LinkClient, peer_client::PeerClient},
+};
+use trellis_types::limits;
+
+/// Listens only on loopback, although the node believes that its peer port is open to the network.
+#[derive(Default)]
+struct Loopback(TcpNetwork);
+
+impl Network for Loopback {
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<PeerStream>> {
+        self.0.connect(address)
+    }
+
+    fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>> {
+        let loopback = SocketAddr::from(([127, 0, 0, 1], address.port()));
+        self.0.listen(loopback)
+    }
+}
+
+/// Starts a node that enforces admission, with the address and the storage of the host `name`.
+async fn start(hosts: &Cluster, name: &str, join: &[&str]) -> Node {
+    let dir = hosts.dir(name);
+    let address = hosts.address(name);
+    let port = address.parse::<SocketAddr>().expect("an address").port();
+    let parts = BootParts {
+        identity: dir.identity.clone(),
+        log: dir.log.clone(),
+        state: dir.state.clone(),
+        disk: dir.disk.clone(),
+        settings: NodeSettings::default(),
+        consensus: ConsensusSettings::default(),
+        members: MemberSettings {
+            name: name.to_owned(),
+            listen: SocketAddr::from(([0, 0, 0, 0], port)),
+            address,
+            initial_members: Vec::new(),
+            join: join.iter().map(|via| hosts.address(via)).collect(),
+            rejoin: false,
+            disk_threshold: DiskThreshold::default(),
+            jobs_max: limits::JOBS_MAX_DEFAULT,
+            default_messages_max: 0,
+            slow_node_delay: Duration::ZERO,
+            scrub_period: Duration::ZERO,
+        },
+        version: hosts.version.to_owned(),
+    };
+    let environment = Environment {
+        network: Arc::new(Loopback::default()),
+        ..Environment::default()
+    };
+    let node = boot_with(environment, parts).await;
+    node.unwrap_or_else(|error| panic!("{name} does not start: {error}"))
+}
+
+/// Waits until `holds` does, and prints the status of `node` if it never does.
+async fn wait_until(node: &Node, mut holds: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !holds().await {
+        assert!(Instant::now() < deadline, "{:#?}", node.cluster().status());
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+async fn wait_ready(node: &Node) {
+    wait_until(node, async || node.cluster().health().ready).await;
+}
+
+/// Starts `n1`, and adds `n2`, which must wait for the operator.
+async fn two_members(hosts: &Cluster) -> [Node; 2] {
+    let first = start(hosts, "n1", &[]).await;
+    wait_ready(&first).await;
+    let second = start(hosts, "n2", &["n1"]).await;
+    let address = hosts.address("n2");
+    let step = format!("`trellis member add {address}`");
+    wait_until(&second, async || {
+        let reason = second.cluster().status().waits_for;
+        reason.is_some_and(|reason| reason.contains(&step))
+    })
+    .await;
+    assert_eq!(first.cluster().status().members.len(), 1);
+    wait_until(&first, async || {
+        first.cluster().add_member(&address).await.is_ok()
+    })
+    .await;
+    wait_ready(&second).await;
+    [first, second]
+}
+
+/// Returns a channel to the node `to`, whose requests carry the IDs of `from`, and `secret`.
+fn channel(hosts: &Cluster, from: &str, to: &str, secret: Option<NodeSecret>) -> PeerChannel {
+    let sender = hosts.dir(from).identity.get();
+    let mut identity = SharedIdentity::new(Identity {
+        cluster: sender.cluster.expect("a bound node"),
+        node: sender.node,
+    });
+    if let Some(secret) = secret {
+        identity = identity.with_secret(secret);
+    }
+    let receiver = hosts.dir(to).identity.get().node;
+    let channel = Peers::new(identity).channel(receiver, &hosts.address(to), ChannelKind::Control);
+    channel.expect("an address")
+}
+
+/// Returns every method in `proto/`, as `Service/Method`.
+fn methods() -> Vec<String> {
+    let mut methods = Vec::new();
+    for entry in fs::read_dir("../../proto/trellis").expect("the directory") {
+        let text = fs::read_to_string(entry.expect("a file").path()).expect("text");
+        let mut service = "";
+        for line in text.lines() {
+            let mut words = line.trim_start().split([' ', '(']);
+            match (words.next(), words.next()) {
+                (Some("service"), Some(name)) => service = name,
+                (Some("rpc"), Some(name)) => methods.push(format!("{service}/{name}")),
+                _ => {}
+            }
+        }
+    }
+    methods
+}
+
+/// Sends one empty message, which is valid for every method. Returns whether the call was refused
+/// for lack of admission.
+async fn is_refused(channel: PeerChannel, method: &str) -> bool {
+    let path = format!("/trellis.v1.{method}").parse().expect("a path");
+    let codec = ProstCodec::<(), ()>::default();
+    let mut client = Grpc::new(channel);
+    let result = client.server_streaming(Request::new(()), path, codec).await;
+    result.is_err_and(|status| is_not_admitted(&status))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_open_methods_answer_without_a_members_secret() {
+    let hosts = Cluster::new(&["n1", "n2"]);
+    let _nodes = two_members(&hosts).await;
+    let methods = methods();
+    assert!(methods.iter().any(|method| method == "Raft/Append"));
+    for (from, to) in [("n1", "n2"), ("n2", "n1")] {
+        for secret in [None, Some(NodeSecret([7; 32]))] {
+            let channel = channel(&hosts, from, to, secret);
+            let calls = methods
+                .iter()
+                .map(|method| is_refused(channel.clone(), method));
+            let mut answering = BTreeSet::new();
+            for (method, is_refused) in methods.iter().zip(join_all(calls).await) {
+                if !is_refused {
+                    answering.insert(method.as_str());
+                }
+            }
+            let open = BTreeSet::from(["Link/Adopt", "Peer/Hello", "Peer/Invite"]);
+            assert_eq!(answering, open, "from {from}, with {secret:?}");
+        }
+        let secret = hosts.dir(from).identity.get().secret;
+        assert!(!is_refused(channel(&hosts, from, to, secret), "Link/Probe").await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_open_methods_change_nothing_without_a_members_secret() {
+    let hosts = Cluster::new(&["n1", "n2", "waiting", "absent"]);
+    let [first, _second] = two_members(&hosts).await;
+    let _waiting = start(&hosts, "waiting", &["absent"]).await;
+    let stored = hosts.dir("n1").identity.get();
+    let cluster = stored.cluster.expect("a cluster").0.to_be_bytes().to_vec();
+
+    // A duplicate that has served for longer would stop the node.
+    let mut peer = PeerClient::new(channel(&hosts, "n1", "n1", None));
+    for _ in 0..3 {
+        let hello = pb::HelloRequest {
+            from: stored.node.0,
+            cluster: Some(cluster.clone().into()),
+            address: hosts.address("absent"),
+            boot_id: 7,
+            serving_ms: u64::from(u32::MAX),
+            ..pb::HelloRequest::default()
+        };
+        peer.hello(hello).await.expect("a reply");
+    }
+    assert_eq!(first.cluster().status().stage, "running");
+
+    let adopt = pb::AdoptRequest {
+        table: Some(pb::RoutingTable::default()),
+        ..pb::AdoptRequest::default()
+    };
+    let mut link = LinkClient::new(channel(&hosts, "n2", "n1", None));
+    let refusal = link.adopt(adopt).await.expect_err("a refusal");
+    assert!(is_not_admitted(&refusal), "{refusal}");
+
+    let invitation = pb::InviteRequest {
+        cluster: cluster.into(),
+        via: vec![hosts.address("n1")],
+    };
+    let mut peer = PeerClient::new(channel(&hosts, "n1", "waiting", None));
+    let refusal = peer.invite(invitation).await.expect_err("a refusal");
+    assert!(is_not_admitted(&refusal), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_becomes_a_shard_only_after_member_trust() {
+    let hosts = Cluster::new(&["home", "far"]);
+    let home = start(&hosts, "home", &[]).await;
+    let far = start(&hosts, "far", &[]).await;
+    wait_ready(&home).await;
+    wait_ready(&far).await;
+    let home_address = hosts.address("home");
+    let far_address = hosts.address("far");
+
+    let step = format!("`trellis member trust {home_address}`");
+    wait_until(&home, async || {
+        let result = home.groups().add_group(&far_address).await;
+        result.expect_err("a refusal").reason.contains(&step)
+    })
+    .await;
+    assert!(home.groups().routing().is_none() && far.groups().routing().is_none());
+
+    let trusted = far.cluster().trust(&home_address).await;
+    trusted.expect("a node responds");
+    let added = home.groups().add_group(&far_address).await;
+    added.expect("a second shard");
+    wait_until(&far, async || far.groups().routing().is_some()).await;
+}
