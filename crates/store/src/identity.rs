@@ -108,6 +108,8 @@ struct IdentityState {
     log: LogStore,
     failure: FailureLatch,
     current: Mutex<StoredIdentity>,
+    /// Serializes updates. It is separate from `current`, so that no reader waits for the disk.
+    write_lock: Mutex<()>,
 }
 
 impl IdentityStore {
@@ -153,6 +155,7 @@ impl IdentityStore {
             log,
             failure,
             current: Mutex::new(current),
+            write_lock: Mutex::new(()),
         };
         Ok(Self {
             state: Arc::new(state),
@@ -278,14 +281,14 @@ impl IdentityStore {
 
     fn update(&self, modify: impl FnOnce(&mut StoredIdentity)) -> io::Result<StoredIdentity> {
         self.state.failure.check()?;
-        let mut current = self.state.current.lock();
-        let mut updated = current.clone();
+        let _guard = self.state.write_lock.lock();
+        let mut updated = self.get();
         modify(&mut updated);
         if let Err(error) = write(self.state.engine.as_ref(), &updated) {
             let context = "cannot write the node's identity";
             return Err(self.state.failure.stop_on_error(context, &error));
         }
-        *current = updated.clone();
+        *self.state.current.lock() = updated.clone();
         Ok(updated)
     }
 }
