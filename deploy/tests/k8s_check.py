@@ -31,7 +31,7 @@ import time
 from collections.abc import Callable
 
 from k8s import changes, disasters, failures, installations, previous, proxies, quick_start, shards, sidecar, teams
-from k8s.clients import Load, no_http_errors, report_loads, start_loads
+from k8s.clients import OPEN_API, Load, no_http_errors, report_loads, start_loads
 from k8s.commands import CheckError
 from k8s.release import Release, machines, namespace, volumes_can_grow
 
@@ -117,7 +117,7 @@ def run_measured(test: Test, release: Release, loads: list[Load]) -> None:
 
 def run_under_load(tests: list[Test]) -> None:
     with namespace(NAMESPACE) as release:
-        release.install("api.enabled=true")
+        release.install(OPEN_API)
         release.wait_healthy()
         release.helm("test", "trellis")
         loads = start_loads(release)

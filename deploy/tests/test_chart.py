@@ -123,6 +123,29 @@ class Security(unittest.TestCase):
         self.assertEqual(settings({**SECURED, "config": {"admin_auth": "all"}})["TRELLIS_API_AUTH"], "all")
         self.assertEqual(settings({**SECURED, "config": {"api_auth": "none"}})["TRELLIS_API_AUTH"], "none")
 
+    def test_an_open_api_is_refused_however_it_is_published(self) -> None:
+        ways: list[Json] = [
+            {},
+            {"service": {"type": "NodePort"}},
+            {"ingress": {"enabled": True, "host": "a"}},
+            {"loadBalancer": {"enabled": True, "api": True}},
+            {"env": [{"name": "TRELLIS_ADMIN_ACCESS", "value": "/own"}]},
+        ]
+        for values in ways:
+            with self.subTest(values), self.assertRaisesRegex(RefusedError, "config.api_auth=none"):
+                render({"api": {"enabled": True}, **values})
+
+    def test_the_api_is_open_only_by_name(self) -> None:
+        choices: list[tuple[Json, str | None]] = [
+            ({"config": {"admin_access": "/own"}}, "remote"),
+            ({"config": {"api_auth": "remote"}}, "remote"),
+            ({"config": {"api_auth": "none"}}, "none"),
+            ({"env": [{"name": "TRELLIS_API_AUTH", "value": "none"}]}, "none"),
+            ({"env": [{"name": "TRELLIS_API_AUTH", "valueFrom": {"configMapKeyRef": {"name": "a", "key": "b"}}}]}, None),
+        ]
+        for values, expected in choices:
+            self.assertEqual(settings({"api": {"enabled": True}, **values})["TRELLIS_API_AUTH"], expected, values)
+
     def test_client_rights_need_an_access_file_and_the_test_puts_no_job(self) -> None:
         restricted = {"config": {"listen_auth": "all"}}
         with self.assertRaisesRegex(RefusedError, "accessSecret"):
@@ -150,8 +173,6 @@ class Security(unittest.TestCase):
     def test_refusals_name_the_cause(self) -> None:
         refused: list[tuple[Json, str]] = [
             ({"config": {"log_fromat": "json"}}, "log_fromat"),
-            ({"api": {"enabled": True}, "ingress": {"enabled": True, "host": "a"}}, "without authentication"),
-            ({"api": {"enabled": True}, "loadBalancer": {"enabled": True, "api": True}}, "without authentication"),
             ({"ingress": {"enabled": True, "host": "a"}}, "api.enabled"),
             ({**SECURED, "ingress": {"enabled": True}}, "ingress.host"),
             ({"loadBalancer": {"enabled": True, "plaintext": False}}, "no port"),
@@ -340,7 +361,7 @@ class Platform(unittest.TestCase):
 
     def test_a_port_with_optional_tls_declares_no_protocol(self) -> None:
         required = {**SECURED, "tls": SECURED["tls"] | {"required": True}}
-        for values, expected in (({"api": {"enabled": True}}, ("http", "tcp")), (SECURED, (None, "tcp")), (required, ("https", "tcp"))):
+        for values, expected in (({**SECURED, "tls": {}}, ("http", "tcp")), (SECURED, (None, "tcp")), (required, ("https", "tcp"))):
             protocols = {port["name"]: port.get("appProtocol") for port in render(values)["Service/trellis-peers"]["spec"]["ports"]}
             self.assertEqual((protocols["api"], protocols["admin"]), expected)
 

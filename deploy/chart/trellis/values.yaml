@@ -69,12 +69,12 @@ proxy:
   priorityClassName: ""
   podAnnotations: {}
 
-# Publishes the HTTP API, SQS and the dashboard on port 11303. They require a token if accessSecret is set, and offer TLS if a
-# certificate is configured.
+# Publishes the HTTP API, SQS and the dashboard on port 11303. Requires accessSecret or config.api_auth. Clients need a token
+# unless config.api_auth is "none". The port offers TLS if a certificate is configured.
 api:
   enabled: false
 
-# An Ingress for the HTTP API, SQS and the dashboard. Requires api.enabled and accessSecret. For SQS, the controller must allow
+# An Ingress for the HTTP API, SQS and the dashboard. Requires api.enabled. For SQS, the controller must allow
 # 20-second waits and 8 MiB bodies (docs/guides/sqs.md).
 ingress:
   enabled: false
@@ -93,7 +93,7 @@ loadBalancer:
   externalTrafficPolicy: Cluster
   # Publish the plaintext beanstalkd port, 11300. The TLS port, 11304, is published with tls.clients.
   plaintext: true
-  # Publish the HTTP API, 11303. Requires api.enabled and accessSecret.
+  # Publish the HTTP API, 11303. Requires api.enabled.
   api: false
 
 # Effective only if the network plugin enforces NetworkPolicy. Both lists hold `from` entries.

@@ -16,6 +16,8 @@ from .release import DEPLOY, Release
 
 SCRIPTS = DEPLOY / "tests/load"
 HTTP_SCRIPT = "managed.py"
+# That script sends no token.
+OPEN_API = "api.enabled=true,config.api_auth=none"
 
 # The time on the client's clock, the kind, and the other words of a line.
 Event = tuple[float, str, list[str]]
@@ -120,7 +122,7 @@ class Load:
 
 
 def start_loads(release: Release) -> list[Load]:
-    """Load on a plain tube and on a managed queue. Needs api.enabled."""
+    """Load on a plain tube and on a managed queue. Needs OPEN_API."""
     return [Load(release, "plain", "load.py", "trellis:11300"), Load(release, "managed", HTTP_SCRIPT, "trellis:11303")]
 
 

@@ -4,7 +4,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from .clients import no_http_errors, report_loads, start_loads
+from .clients import OPEN_API, no_http_errors, report_loads, start_loads
 from .release import DEPLOY, Release, image_values
 
 RELEASE_ROWS = [line.split() for line in (DEPLOY.parent / "tests/releases.txt").read_text().splitlines() if line[:1].isdigit()]
@@ -24,7 +24,8 @@ def from_previous_release(release: Release) -> None:
     install_previous(release, "api.enabled=true,config.log_format=json,config.body_bytes_max=1048576")
     loads = start_loads(release)
     with no_http_errors(loads):
-        release.upgrade(f"{image_values()},partition=2")
+        release.expect_refused_upgrade(image_values(), "config.api_auth=none")
+        release.upgrade(f"{image_values()},{OPEN_API},partition=2")
         release.wait_rollout()
         release.kubectl("delete", "pod", "trellis-0")
         release.wait_rollout()

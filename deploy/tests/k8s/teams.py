@@ -75,7 +75,7 @@ def two_teams(release: Release) -> None:
     nodes = create_certificates(release)
     teams = Authority("teams")
     # The NetworkPolicy would keep the test's client from the peer port.
-    release.install("api.enabled=true,tls.secret=tls,tls.peers=required,networkPolicy.enabled=false")
+    release.install("api.enabled=true,config.api_auth=remote,tls.secret=tls,tls.peers=required,networkPolicy.enabled=false")
     client = Client(release)
     release.wait_rollout()
     token = create_access_secret(release)

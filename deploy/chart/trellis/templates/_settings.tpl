@@ -33,10 +33,7 @@
 {{- if (.Values.ingress).enabled }}{{ $hosts = append $hosts .Values.ingress.host }}{{ end }}
 {{- $_ := set $settings "api_listen" (printf "%s:11303" $any) }}
 {{- $_ := set $settings "api_hosts" $hosts }}
-{{- $_ := set $settings "api_auth" "none" }}
-{{- if or .Values.accessSecret .Values.config.admin_access }}
 {{- $_ := set $settings "api_auth" (eq (toString .Values.config.admin_auth) "all" | ternary "all" "remote") }}
-{{- end }}
 {{- if include "trellis.tlsSecret" . }}
 {{- $_ := set $settings "api_tls" ($tls.required | default false | ternary "required" "both") }}
 {{- end }}

@@ -36,14 +36,16 @@
 {{- fail "config.listen_auth needs accessSecret, whose [[client]] entries give the clients their rights" }}
 {{- end }}
 
+{{- /* Requiring tokens without being asked would lock out the clients of a release that has none. */}}
+{{- $choosesAuth := or .Values.config.api_auth (has "TRELLIS_API_AUTH" (include "trellis.envNames" . | fromJsonArray)) }}
+{{- if and .Values.api.enabled (not (or .Values.accessSecret .Values.config.admin_access $choosesAuth)) }}
+{{- fail "api.enabled needs a choice of authentication: set accessSecret or config.api_auth=remote to require tokens, or config.api_auth=none to let everyone who can connect use and administer the HTTP API. Only the last keeps existing clients without a token working (docs/operations/kubernetes-security.md)" }}
+{{- end }}
+
 {{- $balancer := .Values.loadBalancer }}
-{{- $apiIsOpen := eq (get (include "trellis.settings" . | fromJson) "api_auth") "none" }}
 {{- range $value, $isSet := dict "ingress.enabled" (.Values.ingress).enabled "loadBalancer.api" (and $balancer.enabled $balancer.api) }}
 {{- if and $isSet (not $.Values.api.enabled) }}
 {{- fail (printf "%s needs api.enabled=true" $value) }}
-{{- end }}
-{{- if and $isSet $apiIsOpen (not $.Values.config.api_auth) }}
-{{- fail (printf "%s would publish the HTTP API without authentication: set accessSecret, or config.api_auth=none if a proxy authenticates users" $value) }}
 {{- end }}
 {{- end }}
 {{- if and (.Values.ingress).enabled (not .Values.ingress.host) }}
