@@ -2,7 +2,7 @@
 
 import json
 
-from .clients import Client, report_loads, start_loads
+from .clients import OPEN_API, Client, report_loads, start_loads
 from .commands import expect, run
 from .credentials import create_token
 from .disasters import BACKUPS, back_up, create_claim, expect_no_recovery, restore_script, undo_script
@@ -17,6 +17,12 @@ def create_secrets(site: Release, storage: dict[str, str]) -> None:
     site.create("Secret", "trellis-storage", stringData=storage)
 
 
+def add_shard(first: Release) -> None:
+    """Makes the release trellis-b shard 1."""
+    with open_terminal(first) as terminal:
+        terminal.run(procedure("k8s-add-shard"))
+
+
 def site_lost(first: Release) -> None:
     """Two shards are backed up to object storage under load. Their namespace is deleted, and both are restored and reunited."""
     second = Release(first.namespace, "trellis-b")
@@ -24,11 +30,11 @@ def site_lost(first: Release) -> None:
         storage = start_server(other_site)
         create_secrets(first, storage)
         for shard, other in ((first, second), (second, first)):
-            shard.install(BACKUPS, f"api.enabled=true,config.api_auth=none,groups={{{other.name}}}", flags=rclone_flags())
+            shard.install(BACKUPS, OPEN_API, f"groups={{{other.name}}}", flags=rclone_flags())
         for shard in (first, second):
             shard.wait_healthy()
         second.helm("test", second.name)
-        first.trellis("trellis-0", "group", "add", "trellis-b-0.trellis-b-peers:11301")
+        add_shard(first)
         # The plain load runs in shard 1, and the managed load in shard 0.
         first.trellis("trellis-0", "tubes", "place", "load*", "--group=1")
         loads = start_loads(first)
@@ -93,7 +99,7 @@ def wrong_shard(first: Release) -> None:
     client = Client(first)
     first.wait_healthy(1)
     second.wait_healthy()
-    first.trellis("trellis-0", "group", "add", "trellis-b-0.trellis-b-peers:11301")
+    add_shard(first)
     first.trellis("trellis-0", "tubes", "place", "tenant-b*", "--group=1")
     back_up(second, "old")
     for tube in ("default", "tenant-b"):
