@@ -17,7 +17,7 @@ import kubernetes_validate
 import yaml
 
 from kustomize_base import kustomize_base
-from rendering import CHART, DEPLOY, HELM, RefusedError, render
+from rendering import CHART, DEPLOY, HELM, PRODUCTION, RefusedError, render
 
 KUSTOMIZE = DEPLOY / "kustomize/trellis.yaml"
 OLDEST = 28  # 1.28, as kubeVersion in Chart.yaml
@@ -46,6 +46,8 @@ EVERYTHING = {
     "volumes": [{"name": "more", "emptyDir": {}}], "volumeMounts": [{"name": "more", "mountPath": "/more"}],
     "ingress": {"enabled": True, "className": "nginx", "host": "queues.example.com", "tlsSecret": "web", "annotations": {"a/b": "c"}},
     "service": {"type": "NodePort", "ipFamilyPolicy": "PreferDualStack"}, "ipv6": True, "commonLabels": {"a/b": "c"}, "jobAnnotations": {"a/b": "c"},
+    "commonAnnotations": {"a/b": "c"}, "serviceAccount": {"annotations": {"a/b": "c"}},
+    "topologySpreadConstraints": [{"topologyKey": "rack", "maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway"}],
     "extraInitContainers": [{"name": "first", "image": "first"}], "extraContainers": [{"name": "sidecar", "image": "sidecar"}],
     "extraObjects": ["{apiVersion: v1, kind: ConfigMap, metadata: {name: {{ .Release.Name }}-extra}}"],
 }
@@ -80,7 +82,7 @@ def check_chart():
     restoring = {**EVERYTHING, "backup": {**EVERYTHING["backup"], "restore": "trellis-20261222T030000Z.trellis"}}
     recovering = {"recovery": {"pod": "trellis-1", "cluster": "0123456789abcdef"}}
     spread = {"spread": {"machines": "ScheduleAnyway", "zones": "DoNotSchedule"}}
-    for values in ({}, {"replicas": 1}, spread, restoring, recovering, EVERYTHING):
+    for values in ({}, {"replicas": 1}, spread, restoring, recovering, PRODUCTION, EVERYTHING):
         for found in render(values).values():
             if found["apiVersion"].startswith(("monitoring.coreos.com/", "cert-manager.io/")):
                 continue  # other operators'; no schema of Kubernetes has them
@@ -150,7 +152,7 @@ def check_versions():
     image = re.search(r"^ARG VERSION=(.*)$", (DEPLOY / "Dockerfile").read_text(), re.M)[1]
     sidecar = re.search(r"image: \S+/trellis:(.*)$", SIDECAR.read_text(), re.M)[1]
     versions = {"version in Chart.yaml": chart["version"], "appVersion in Chart.yaml": chart["appVersion"], "VERSION in Dockerfile": image,
-                f"the image's tag in {SIDECAR.name}": sidecar}
+                f"the image's tag in {SIDECAR.name}": sidecar, "the image's tag in values-production.yaml": PRODUCTION["image"]["tag"]}
     for page in [DEPLOY.parent / "README.md", DEPLOY / "Dockerfile", *sorted((DEPLOY.parent / "docs/operations").glob("*.md"))]:
         for match in re.finditer(r"(?:trellis[_:-]|image\.tag=)(\d+\.\d+\.\d+)", page.read_text()):
             versions[f"the version of {match[0]} in {page.name}"] = match[1]

@@ -25,9 +25,13 @@ def use_names_from_annotations(template: Json) -> None:
 
 
 def kustomize_base() -> str:
-    manifests = render({})
+    # A PriorityClass belongs to no namespace, so the overlays of several namespaces would share it, and one could delete it.
+    manifests = render({"priorityClass": {"create": False}})
     del manifests["ConfigMap/trellis-members"]
-    use_names_from_annotations(manifests["StatefulSet/trellis"]["spec"]["template"])
+    template = manifests["StatefulSet/trellis"]["spec"]["template"]
+    use_names_from_annotations(template)
+    # An overlay chooses the image.
+    del template["metadata"]["labels"]["app.kubernetes.io/version"]
     kept = [manifest for manifest in manifests.values() if "helm.sh/hook" not in manifest["metadata"].get("annotations", {})]
     for metadata in (manifest["metadata"] for manifest in kept):
         del metadata["namespace"], metadata["labels"]["app.kubernetes.io/managed-by"], metadata["labels"]["helm.sh/chart"]

@@ -15,6 +15,8 @@ HELM = shutil.which("helm") or Path(sys.executable).with_name("helm")  # where i
 
 Json = dict[str, Any]
 
+PRODUCTION: Json = yaml.safe_load((CHART / "values-production.yaml").read_text())
+
 
 class RefusedError(Exception):
     """The chart refuses the values."""

@@ -10,7 +10,7 @@ from pathlib import Path
 import yaml
 
 from k8s.manual import operations_page, team_values
-from rendering import CHART, DEPLOY, Json, RefusedError, render
+from rendering import CHART, DEPLOY, PRODUCTION, Json, RefusedError, render
 
 SECURED: Json = {"api": {"enabled": True}, "accessSecret": "access", "tls": {"secret": "tls", "clients": True}}
 CLIENT_CA: Json = {**SECURED, "tls": SECURED["tls"] | {"clientCaSecret": "teams"}}
@@ -231,8 +231,9 @@ class Backups(unittest.TestCase):
         refused: list[tuple[Json, str]] = [
             (with_backup(tokenSecret=""), "needs backup.tokenSecret"),
             ({**BACKUPS, "accessSecret": ""}, "needs accessSecret"),
-            (with_backup(claim="", restore=""), "schedule needs backup.claim or"),
-            (with_backup(claim="", schedule=""), "restore needs backup.claim or"),
+            (with_backup(claim="", restore=""), "schedule needs backup.storage.size, backup.claim or"),
+            (with_backup(claim="", schedule=""), "restore needs backup.storage.size, backup.claim or"),
+            (with_backup(storage={"size": "1Gi"}), "only one of"),
             (with_backup(schedule="@nightly"), "schedule"),
             (with_backup(schedule="0 3 30 2 *"), "never runs"),
             (with_backup(schedule="0 3 31 APR,6 *"), "never runs"),
@@ -297,7 +298,58 @@ class Backups(unittest.TestCase):
             self.assertEqual(variables(container)["TRELLIS_ADDR"], f"{scheme}://trellis-peers.jobs.svc:11302")
 
 
+class Production(unittest.TestCase):
+    def test_nothing_is_random_and_the_api_stays_closed(self) -> None:
+        self.assertEqual(render(PRODUCTION), render(PRODUCTION))
+        self.assertNotIn("TRELLIS_API_LISTEN", settings(PRODUCTION))
+
+    def test_the_charts_claim_is_kept_and_has_a_first_pod(self) -> None:
+        manifests = render(PRODUCTION)
+        annotations = manifests["PersistentVolumeClaim/trellis-backups"]["metadata"]["annotations"]
+        self.assertEqual(annotations["helm.sh/resource-policy"], "keep")
+        self.assertIn("Prune=false", annotations["argocd.argoproj.io/sync-options"])
+        [job] = [manifest for name, manifest in manifests.items() if name.startswith("Job/trellis-bind-")]
+        for pod in (job["spec"]["template"], backup_pod(manifests)):
+            self.assertEqual(pod["spec"]["volumes"][0]["persistentVolumeClaim"], {"claimName": "trellis-backups"})
+        self.assertNotIn(f"Job/{job['metadata']['name']}", render(PRODUCTION | {"image": {"tag": "new"}}))
+
+    def test_a_shard_with_the_charts_claim_needs_no_directory(self) -> None:
+        values = PRODUCTION | {"groups": ["trellis"], "backup": PRODUCTION["backup"] | {"restore": "latest"}}
+        self.assertIn("PersistentVolumeClaim/trellis-b-backups", render(values, release="trellis-b"))
+
+
 class Platform(unittest.TestCase):
+    def test_annotations_reach_every_object_and_replace_none_of_its_own(self) -> None:
+        values = PRODUCTION | {"serviceAccount": {"annotations": {"role": "b"}}}
+        plain = render(values)
+        self.assertEqual(plain["ServiceAccount/trellis"]["metadata"]["annotations"], {"role": "b"})
+        for name, manifest in render(values | {"commonAnnotations": {"team": "a", "role": "c"}}).items():
+            own = plain[name]["metadata"].get("annotations", {})
+            self.assertEqual(manifest["metadata"]["annotations"], {"team": "a", "role": "c"} | own, name)
+
+    def test_every_pod_has_an_account_of_the_release_and_a_true_version(self) -> None:
+        for image, version in (({"tag": "1.2"}, "1.2"), ({"digest": f"sha256:{'0' * 64}"}, None)):
+            manifests = render(PRODUCTION | {"image": image})
+            for pod in pods(manifests):
+                self.assertIn(f"ServiceAccount/{pod['spec']['serviceAccountName']}", manifests)
+                self.assertEqual(pod["metadata"]["labels"].get("app.kubernetes.io/version"), version)
+
+    def test_hooks_need_no_object_that_the_upgrade_creates(self) -> None:
+        manifests = render({})
+        for action in ("upgrade", "rollback"):
+            spec = manifests[f"Job/trellis-{action}-check"]["spec"]["template"]["spec"]
+            self.assertNotIn("priorityClassName", spec)
+            annotations = manifests[f"ServiceAccount/{spec['serviceAccountName']}"]["metadata"]["annotations"]
+            self.assertIn(f"pre-{action}", annotations["helm.sh/hook"])
+            self.assertLess(int(annotations["helm.sh/hook-weight"]), 0)
+
+    def test_a_spread_constraint_replaces_only_that_of_its_own_key(self) -> None:
+        machines, zones = server_pod({})["spec"]["topologySpreadConstraints"]
+        for key, kept in (("rack", [machines, zones]), (zones["topologyKey"], [machines]), (machines["topologyKey"], [zones])):
+            own = {"topologyKey": key, "maxSkew": 2, "whenUnsatisfiable": "DoNotSchedule"}
+            found = server_pod({"topologySpreadConstraints": [own]})["spec"]["topologySpreadConstraints"]
+            self.assertEqual(found, [own | {"labelSelector": machines["labelSelector"]}, *kept])
+
     def test_one_alias_keeps_its_selector_and_two_are_refused(self) -> None:
         with tempfile.TemporaryDirectory() as directory:
             parent = Path(directory)
@@ -331,7 +383,8 @@ class Platform(unittest.TestCase):
     def test_common_values_reach_every_object_and_pod(self) -> None:
         manifests = render({**BACKUPS, "commonLabels": {"team": "a"}, "nodeSelector": {"pool": "b"}, "openshift": True})
         for manifest in manifests.values():
-            self.assertEqual((manifest["metadata"]["namespace"], manifest["metadata"]["labels"]["team"]), ("jobs", "a"))
+            namespace = None if manifest["kind"] == "PriorityClass" else "jobs"
+            self.assertEqual((manifest["metadata"].get("namespace"), manifest["metadata"]["labels"]["team"]), (namespace, "a"))
         self.assertEqual(len(pods(manifests)), 7)
         for pod in pods(manifests):
             self.assertEqual((pod["metadata"]["labels"]["team"], pod["spec"]["nodeSelector"]), ("a", {"pool": "b"}))
@@ -390,7 +443,7 @@ class Platform(unittest.TestCase):
 
     def test_long_release_names_fit(self) -> None:
         for length in (42, 53):
-            manifests = render(BACKUPS, release="r" * length)
-            self.assertEqual(len(manifests), len(render(BACKUPS)))
+            manifests = render(PRODUCTION, release="r" * length)
+            self.assertEqual(len(manifests), len(render(PRODUCTION)))
             for kind, name in (key.split("/") for key in manifests):
-                self.assertLessEqual(len(name), 52 if kind in ("CronJob", "StatefulSet") else 63, name)
+                self.assertLessEqual(len(name), {"CronJob": 52, "StatefulSet": 52, "PriorityClass": 253}.get(kind, 63), name)

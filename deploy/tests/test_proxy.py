@@ -17,6 +17,7 @@ SECURED: Json = {"api": {"enabled": True}, "accessSecret": "access", "tls": {"se
 MONITORED: Json = {"monitoring": {part: {"enabled": True} for part in ("serviceMonitor", "rules", "dashboard")}}
 CLIENTS = [{"podSelector": {"matchLabels": {"queue": "yes"}}}]
 DAEMON_SET = "DaemonSet/trellis-proxy"
+OWN_CLASS = "trellis.jobs.trellis"
 
 
 def with_proxy(**values: object) -> Json:
@@ -44,13 +45,15 @@ def ports_open_to(policy: Json, labels: Json) -> set[str]:
     return {port["port"] for rule in rules for port in rule["ports"]}
 
 
-def render_with_notes(values: Json, installed: Json | None = None) -> tuple[dict[str, Json], str]:
-    """Renders a copy of the chart, in which `lookup` finds this DaemonSet."""
+def render_with_notes(values: Json, *installed: Json) -> tuple[dict[str, Json], str]:
+    """Renders a copy of the chart, in which `lookup` finds these objects by their kind."""
     with tempfile.TemporaryDirectory() as directory:
         chart = Path(shutil.copytree(CHART, Path(directory, "trellis")))
-        (chart / "installed.json").write_text(json.dumps(installed or {}))
-        helpers = chart / "templates/_proxy.tpl"
-        helpers.write_text(re.sub(r'lookup "apps/v1" "DaemonSet" .* }}', '.Files.Get "installed.json" | fromJson }}', helpers.read_text()))
+        for found in installed:
+            (chart / f"{found['kind']}.json").write_text(json.dumps(found))
+        for template in (chart / "templates/_proxy.tpl", chart / "templates/priorityclass.yaml"):
+            lookup = r'lookup "apps/v1" "(\w+)" \S+ (\.|\([^)]*\))'
+            template.write_text(re.sub(lookup, r'($.Files.Get "\1.json" | default "{}" | fromJson)', template.read_text()))
         (chart / "templates/notes.yaml").write_text(
             '{kind: Notes, metadata: {name: notes}, text: {{ include "trellis/templates/NOTES.txt" . | toJson }} }'
         )
@@ -59,13 +62,13 @@ def render_with_notes(values: Json, installed: Json | None = None) -> tuple[dict
 
 
 class Objects(unittest.TestCase):
-    def test_the_proxy_is_off_by_default_and_changes_no_other_object(self) -> None:
+    def test_the_proxy_is_off_by_default_and_changes_only_the_test_and_the_alerts(self) -> None:
         values = {**SECURED, **MONITORED, "groups": ["trellis-b"], "loadBalancer": {"enabled": True}}
         without = render(values)
         manifests = render(values | ON)
         kinds = ("DaemonSet", "Service", "ServiceAccount", "NetworkPolicy", "ServiceMonitor")
         self.assertEqual(manifests.keys() - without.keys(), {f"{kind}/trellis-proxy" for kind in kinds})
-        self.assertEqual({name: manifests[name] for name in without}, without)
+        self.assertEqual({name for name in without if manifests[name] != without[name]}, {"Pod/trellis-test", "PrometheusRule/trellis"})
         self.assertEqual(render(values | {"proxy": None}), without)
 
     def test_the_service_leads_to_the_proxy_on_the_same_machine(self) -> None:
@@ -73,7 +76,8 @@ class Objects(unittest.TestCase):
         service = manifests["Service/queue-proxy"]["spec"]
         pod = manifests["DaemonSet/queue-proxy"]["spec"]["template"]
         self.assertEqual((service["type"], service["internalTrafficPolicy"], service["ports"][0]["port"]), ("ClusterIP", "Local", 11300))
-        self.assertEqual(service["selector"], pod["metadata"]["labels"])
+        self.assertTrue(selects({"matchLabels": service["selector"]}, pod["metadata"]["labels"]))
+        self.assertTrue(service["publishNotReadyAddresses"])
         self.assertIn("--to=queue-peers.jobs.svc:11300", pod["spec"]["containers"][0]["args"])
 
     def test_the_notes_give_the_address(self) -> None:
@@ -92,8 +96,8 @@ class Objects(unittest.TestCase):
             self.assertEqual([name for name, found in services.items() if selects(spec["selector"], found)], [f"Service/{service}"])
             self.assertIn(spec["endpoints"][0]["port"], [port["name"] for port in manifests[f"Service/{service}"]["spec"]["ports"]])
 
-    def test_no_alert_or_panel_uses_a_metric_that_a_proxy_has(self) -> None:
-        manifests = render(ON | MONITORED)
+    def test_no_alert_or_panel_for_nodes_uses_a_metric_that_a_proxy_has(self) -> None:
+        manifests = render(MONITORED)
         queries = [rule["expr"] for group in manifests["PrometheusRule/trellis"]["spec"]["groups"] for rule in group["rules"]]
         panels = json.loads(manifests["ConfigMap/trellis-dashboard"]["data"]["trellis.json"])["panels"]
         queries += [target["expr"] for panel in panels for target in panel.get("targets", [])]
@@ -105,7 +109,7 @@ class Objects(unittest.TestCase):
 
     def test_long_release_names_fit(self) -> None:
         for name in render(ON, release="r" * 53):
-            self.assertLessEqual(len(name.partition("/")[2]), 63, name)
+            self.assertLessEqual(len(name.partition("/")[2]), 253 if name.startswith("PriorityClass/") else 63, name)
 
     def test_a_proxy_runs_on_every_machine_whatever_the_nodes_placement(self) -> None:
         nodes = {"nodeSelector": {"pool": "queue"}, "tolerations": [{"key": "queue"}], "affinity": {"nodeAffinity": {}}}
@@ -116,7 +120,7 @@ class Objects(unittest.TestCase):
         self.assertNotIn("readyz", str(spec))
 
     def test_values_reach_the_pod(self) -> None:
-        placement = {"tolerations": [{"key": "web"}], "affinity": {"nodeAffinity": {}}, "priorityClassName": "high"}
+        placement = {"tolerations": [{"key": "web"}], "priorityClassName": "high"}
         values = with_proxy(**placement, maxConnections=1000000, drainSeconds=600, resources={"limits": {"memory": "2Gi"}})
         spec = proxy_pod(values | {"priorityClassName": "low", "ipv6": True})["spec"]
         [container] = spec["containers"]
@@ -124,6 +128,26 @@ class Objects(unittest.TestCase):
         self.assertLessEqual({"--max-connections=1000000", "--drain-timeout=600", "--listen=[::]:11300"}, set(container["args"]))
         self.assertGreater(spec["terminationGracePeriodSeconds"], 600)
         self.assertEqual(container["resources"]["limits"], {"memory": "2Gi"})
+
+    def test_no_affinity_admits_a_serverless_machine(self) -> None:
+        required = "requiredDuringSchedulingIgnoredDuringExecution"
+        [default] = proxy_pod(ON)["spec"]["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"]
+        self.assertIn({"key": "eks.amazonaws.com/compute-type", "operator": "NotIn", "values": ["fargate"]}, default["matchExpressions"])
+        pools = [{"key": pool, "operator": "Exists"} for pool in ("web", "batch")]
+        own = {"nodeAffinity": {required: {"nodeSelectorTerms": [{"matchExpressions": [pool]} for pool in pools]}}}
+        terms = proxy_pod(with_proxy(affinity=own))["spec"]["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"]
+        self.assertEqual(terms, [{"matchExpressions": [pool, *default["matchExpressions"]]} for pool in pools])
+
+    def test_helm_test_runs_beside_a_proxy_and_uses_it(self) -> None:
+        nodes = {"nodeSelector": {"pool": "queue"}, "tolerations": [{"key": "queue"}]}
+        spec = render(ON | nodes)["Pod/trellis-test"]["spec"]
+        self.assertIn("for service in trellis trellis-proxy;", spec["containers"][0]["args"][0])
+        self.assertEqual({key: spec[key] for key in nodes}, nodes)
+        for values in (with_proxy(nodeSelector={"pool": "web"}), with_proxy(tolerations=[])):
+            test = render(values | nodes)["Pod/trellis-test"]["spec"]
+            proxy = proxy_pod(values)["spec"]
+            for key in ("nodeSelector", "tolerations", "affinity"):
+                self.assertEqual(test.get(key), proxy.get(key), key)
 
     def test_the_proxy_has_these_flags(self) -> None:
         source = (DEPLOY.parent / "crates/trellis/src/args/proxy.rs").read_text()
@@ -166,6 +190,34 @@ class Upgrades(unittest.TestCase):
             self.assertEqual([selects({"matchLabels": terms}, pod["metadata"]["labels"]) for terms in selectors], [is_selected] * 2)
 
 
+class Priority(unittest.TestCase):
+    def test_the_chart_brings_a_class_only_for_pods_without_another(self) -> None:
+        cases: list[tuple[Json, str | None, str | None]] = [
+            (ON, OWN_CLASS, OWN_CLASS),
+            (with_proxy(priorityClassName="high"), OWN_CLASS, "high"),
+            (ON | {"priorityClassName": "high"}, "high", "high"),
+            (ON | {"priorityClass": {"create": False}}, None, None),
+        ]
+        for values, node, proxy in cases:
+            manifests = render(values)
+            specs = [manifests[name]["spec"]["template"]["spec"] for name in ("StatefulSet/trellis", DAEMON_SET)]
+            self.assertEqual([spec.get("priorityClassName") for spec in specs], [node, proxy])
+            self.assertEqual(f"PriorityClass/{OWN_CLASS}" in manifests, node == OWN_CLASS)
+
+    def test_the_class_stays_while_the_installed_proxies_name_it(self) -> None:
+        installed = render(ON)[DAEMON_SET] | {"status": {"numberReady": 3}}
+        for revision, is_kept in ((1, True), (2, False)):
+            manifests, _ = render_with_notes(with_proxy(revision=revision) | {"priorityClassName": "high"}, installed)
+            self.assertEqual(f"PriorityClass/{OWN_CLASS}" in manifests, is_kept)
+
+    def test_the_class_stays_for_the_pods_below_a_partition(self) -> None:
+        nodes = render({})["StatefulSet/trellis"]
+        installed = (nodes | {"status": {"currentRevision": "old"}}, {"kind": "ControllerRevision", "data": nodes})
+        for partition, is_kept in ((2, True), (0, False)):
+            manifests, _ = render_with_notes({"priorityClassName": "high", "partition": partition}, *installed)
+            self.assertEqual(f"PriorityClass/{OWN_CLASS}" in manifests, is_kept)
+
+
 class Guards(unittest.TestCase):
     def test_a_proxy_reaches_only_the_beanstalkd_port_of_its_own_shard(self) -> None:
         values = {**SECURED, **ON, "networkPolicy": {"clients": CLIENTS}, "commonLabels": {"app.kubernetes.io/name": "trellis"}}
@@ -178,7 +230,10 @@ class Guards(unittest.TestCase):
         manifests = render(ON | {"networkPolicy": {"clients": CLIENTS, "admin": []}})
         policy = manifests["NetworkPolicy/trellis-proxy"]
         self.assertTrue(selects(policy["spec"]["podSelector"], manifests[DAEMON_SET]["spec"]["template"]["metadata"]["labels"]))
-        self.assertEqual(policy["spec"]["ingress"], [{"ports": [{"port": "beanstalk"}], "from": CLIENTS}])
+        test = manifests["Pod/trellis-test"]["metadata"]["labels"]
+        for labels, expected in (({"queue": "yes"}, {"beanstalk"}), (test, {"beanstalk"}), ({}, set())):
+            self.assertEqual(ports_open_to(policy, labels), expected)
+        self.assertIn("beanstalk", ports_open_to(manifests["NetworkPolicy/trellis"], test))
         self.assertEqual(ports_open_to(render(ON)["NetworkPolicy/trellis-proxy"], {}), {"beanstalk"})
 
     def test_guards_that_a_proxy_would_bypass_are_refused(self) -> None:

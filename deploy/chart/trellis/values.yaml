@@ -1,4 +1,4 @@
-# The procedures are in docs/operations/kubernetes.md and the pages that it links to.
+# The procedures are in docs/operations/kubernetes.md and the pages that it links to. For production, start from values-production.yaml.
 
 # Number of nodes: 1, 3, 5 or 7. Before lowering it, run `trellis scale --to N`.
 replicas: 3
@@ -22,7 +22,7 @@ config: {}
 # Each node's volume. Only the size can be changed later (docs/operations/kubernetes.md, "Larger volumes").
 storage:
   size: 10Gi
-  # Defaults to the cluster's default class. Use block storage, not a network file system: every write waits for a sync.
+  # Defaults to the cluster's default class. Use network block storage, which outlasts a machine, and no network file system.
   className: ""
   # Use ReadWriteOncePod if the storage driver supports it.
   accessMode: ReadWriteOnce
@@ -60,12 +60,13 @@ proxy:
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 1Gi}
-  # By default, every Linux machine gets a proxy, whatever its taints. Pods on a machine without one cannot use the Service.
+  # By default, every Linux machine gets a proxy, whatever its taints. Fargate and virtual kubelets never do. Pods on a machine
+  # without one cannot use the Service.
   nodeSelector: {}
   affinity: {}
   tolerations:
     - operator: Exists
-  # Defaults to the chart's priorityClassName. Choose one above the applications', so that a full machine makes room for its proxy.
+  # Defaults to the nodes' class. It must be above the applications', so that a full machine makes room for its proxy.
   priorityClassName: ""
   podAnnotations: {}
 
@@ -138,6 +139,8 @@ spread:
   machines: DoNotSchedule
   # DoNotSchedule does the same for zones, so it needs three zones.
   zones: ScheduleAnyway
+# Further constraints for the nodes, whose pods the labelSelector defaults to. One for machines or zones replaces that of `spread`.
+topologySpreadConstraints: []
 
 # The longest time that a stopping pod waits for the other nodes to have a majority, and for workers to finish their jobs.
 # The timeout of Flux or `helm --wait` must cover the drains of all pods (docs/operations/kubernetes.md, "Upgrade").
@@ -154,12 +157,14 @@ upgradeCheck:
 
 # See docs/operations/kubernetes-recovery.md.
 backup:
-  # The PersistentVolumeClaim that stores backups. You create it.
+  # With a size, the chart creates the claim NAME-backups for the backups, and never deletes it. It must hold `keep` + 1 backups.
+  storage: {size: "", className: ""}
+  # An existing PersistentVolumeClaim to use instead.
   claim: ""
   # This release's directory on the claim. Releases that share a claim each need their own. Empty or "." is the top directory.
   directory: ""
-  # A cron expression in UTC, such as "0 3 * * *". Empty disables scheduled backups. Requires accessSecret, tokenSecret, and claim
-  # or upload.
+  # A cron expression in UTC, such as "0 3 * * *". Empty disables scheduled backups. Requires accessSecret, tokenSecret, and
+  # storage.size, claim or upload.
   schedule: ""
   # A backup, including its retries and upload, is stopped after this time, so that the next one can start.
   deadlineSeconds: 14400
@@ -212,16 +217,27 @@ openshift: false
 podSecurityContext: {}
 securityContext: {}
 
-# Labels for all objects and pods.
+# Labels for all objects and pods, except the nodes' claims.
 commonLabels: {}
+# Annotations for all objects, but not for pods or the nodes' claims.
+commonAnnotations: {}
+# The ServiceAccount of the nodes, backups and tests. The proxies and the upgrade checks have their own.
+serviceAccount:
+  annotations: {}
 # Annotations for the pods of Jobs and tests, for example to disable sidecar injection.
 jobAnnotations: {}
 # Merged into the resources of the containers of Jobs and tests, for example {limits: {cpu: 500m}} for a ResourceQuota.
 jobResources: {}
 
+priorityClass:
+  # Creates the class trellis.NAMESPACE.NAME, so that no application can preempt a node or a proxy. A PriorityClass belongs to no
+  # namespace, so set this to false if you may write only to your own.
+  create: true
+
 # These apply to all pods, except that the proxies have their own placement.
 nodeSelector: {}
 tolerations: []
+# An existing PriorityClass, which replaces the chart's own. It must be above the applications'.
 priorityClassName: ""
 # Applies to the nodes. Jobs and tests use only its nodeAffinity.
 affinity: {}

@@ -3,9 +3,16 @@
 /backups{{ if ne .Values.backup.restore "latest" }}/{{ .Values.backup.restore }}{{ end }}
 {{- end }}
 
+{{/* The name of the claim for backups; empty if there is none. */}}
+{{- define "trellis.backupClaim" -}}
+{{- if .Values.backup.claim }}{{ .Values.backup.claim }}
+{{- else if (.Values.backup.storage).size }}{{ include "trellis.fullname" . }}-backups
+{{- end }}
+{{- end }}
+
 {{/* This release's directory on the claim; empty for the top directory. */}}
 {{- define "trellis.backupDirectory" -}}
-{{- with .Values.backup }}{{ if and .claim .directory (ne (toString .directory) ".") }}{{ .directory }}{{ end }}{{ end }}
+{{- with .Values.backup }}{{ if and (include "trellis.backupClaim" $) .directory (ne (toString .directory) ".") }}{{ .directory }}{{ end }}{{ end }}
 {{- end }}
 
 {{/* The mount of /backups, as a JSON object. */}}
@@ -22,8 +29,8 @@
 {{/* The volumes of a pod that mounts /backups. Arguments: root context, and its upload or download container, if any. */}}
 {{- define "trellis.backupVolumes" -}}
 {{- $backup := (index . 0).Values.backup }}
-{{- if $backup.claim -}}
-- {name: trellis-backups, persistentVolumeClaim: {claimName: {{ quote $backup.claim }}}}
+{{- with include "trellis.backupClaim" (index . 0) -}}
+- {name: trellis-backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
 {{- else -}}
 - {name: trellis-backups, emptyDir: {}}
 {{- end }}

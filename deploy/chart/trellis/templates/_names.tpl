@@ -38,18 +38,52 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: server
 {{- end }}
 
-{{/* An object's name, namespace and labels. Arguments: root context, name and, optionally, more labels. */}}
+{{/* The pod of `helm test`, as a `from` entry of a NetworkPolicy. */}}
+{{- define "trellis.testPeer" -}}
+podSelector:
+  matchLabels:
+    {{- include "trellis.selector" . | nindent 4 }}
+    app.kubernetes.io/component: test
+{{- end }}
+
+{{/* The label with the image's version. A digest overrides the tag, so the version is then unknown. */}}
+{{- define "trellis.versionLabel" -}}
+{{- if not .Values.image.digest -}}
+app.kubernetes.io/version: {{ regexReplaceAll "[^A-Za-z0-9]+$" (include "trellis.tag" . | splitList "@" | first | trunc 63) "" | quote }}
+{{- end }}
+{{- end }}
+
+{{/* An object's metadata. Arguments: root context, name and, optionally, more labels and annotations. */}}
 {{- define "trellis.metadata" -}}
 {{- $root := index . 0 }}
-{{- $version := regexReplaceAll "[^A-Za-z0-9]+$" (include "trellis.tag" $root | splitList "@" | first | trunc 63) "" }}
-{{- $labels := include "trellis.selector" $root | fromYaml }}
-{{- $_ := set $labels "app.kubernetes.io/version" $version }}
+{{- $optional := concat (slice . 2) (list dict dict) }}
+{{- $labels := merge (include "trellis.selector" $root | fromYaml) (include "trellis.versionLabel" $root | fromYaml) }}
 {{- $_ := set $labels "app.kubernetes.io/managed-by" $root.Release.Service }}
-{{- $_ := set $labels "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_") }}
-{{- range slice . 2 }}{{ $labels = merge $labels (. | default dict) }}{{ end -}}
+{{- $_ := set $labels "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_") -}}
 name: {{ index . 1 | quote }}
 namespace: {{ $root.Release.Namespace | quote }}
-labels: {{- merge $labels ($root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
+labels: {{- merge $labels (index $optional 0 | default dict) ($root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
+{{- with merge dict (index $optional 1 | default dict) ($root.Values.commonAnnotations | default dict) }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* A pod's labels. Arguments: root context, its own labels. */}}
+{{- define "trellis.podLabels" -}}
+{{- $root := index . 0 }}
+{{- merge dict (index . 1) ($root.Values.commonLabels | default dict) (include "trellis.versionLabel" $root | fromYaml) | toYaml }}
+{{- end }}
+
+{{/* The chart's own PriorityClass belongs to no namespace. A namespace's name has no dot, so no two releases get the same name. */}}
+{{- define "trellis.ownPriorityClass" -}}
+trellis.{{ .Release.Namespace }}.{{ include "trellis.fullname" . }}
+{{- end }}
+
+{{/* The class of the nodes, and by default of the proxies; empty if they have none. */}}
+{{- define "trellis.priorityClassName" -}}
+{{- if .Values.priorityClassName }}{{ .Values.priorityClassName }}
+{{- else if dig "create" true (.Values.priorityClass | default dict) }}{{ include "trellis.ownPriorityClass" . }}
+{{- end }}
 {{- end }}
 
 {{/* A numeric tag arrives as a float, which toJson prints without an exponent. */}}

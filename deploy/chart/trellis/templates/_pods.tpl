@@ -1,4 +1,4 @@
-{{/* The fields that all pod specs share. */}}
+{{/* The fields that all pod specs share. Jobs do not get the chart's own PriorityClass, because hooks run before it exists. */}}
 {{- define "trellis.pod" -}}
 automountServiceAccountToken: false
 {{- /* Service links would add TRELLIS_* variables, which the server reads as settings. */}}
@@ -52,7 +52,7 @@ resources: {{ mergeOverwrite $resources ((index . 0).Values.jobResources | defau
 {{- define "trellis.jobPodMetadata" -}}
 {{- $root := index . 0 }}
 {{- $labels := set (include "trellis.selector" $root | fromYaml) "app.kubernetes.io/component" (index . 1) -}}
-labels: {{- merge $labels ($root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
+labels: {{- include "trellis.podLabels" (list $root $labels) | nindent 2 }}
 {{- with $root.Values.jobAnnotations }}
 annotations: {{- toYaml . | nindent 2 }}
 {{- end }}
@@ -61,6 +61,7 @@ annotations: {{- toYaml . | nindent 2 }}
 {{/* The spec fields of a pod that is not a node. The nodes' anti-affinity could keep it off every machine. */}}
 {{- define "trellis.jobPod" -}}
 restartPolicy: Never
+serviceAccountName: {{ include "trellis.fullname" . | quote }}
 {{ include "trellis.pod" . }}
 {{- with (.Values.affinity).nodeAffinity }}
 affinity:

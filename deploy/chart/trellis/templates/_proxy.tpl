@@ -20,6 +20,17 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: proxy
 {{- end }}
 
+{{/* proxy.affinity without serverless machines, as a JSON object. They run no DaemonSet, so `--wait` would wait for them forever. */}}
+{{- define "trellis.proxyAffinity" -}}
+{{- $affinity := (.Values.proxy).affinity | default dict | deepCopy }}
+{{- $fargate := dict "key" "eks.amazonaws.com/compute-type" "operator" "NotIn" "values" (list "fargate") }}
+{{- $virtual := dict "key" "type" "operator" "NotIn" "values" (list "virtual-kubelet") }}
+{{- $terms := (($affinity.nodeAffinity).requiredDuringSchedulingIgnoredDuringExecution).nodeSelectorTerms | default (list dict) }}
+{{- range $terms }}{{ $_ := set . "matchExpressions" (concat (.matchExpressions | default list) (list $fargate $virtual)) }}{{ end }}
+{{- $nodes := set ($affinity.nodeAffinity | default dict) "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" $terms) }}
+{{- set $affinity "nodeAffinity" $nodes | toJson }}
+{{- end }}
+
 {{/* The pod template that the values describe. */}}
 {{- define "trellis.proxyPod" -}}
 {{- $proxy := include "trellis.proxyValues" . | fromJson }}
@@ -27,13 +38,13 @@ app.kubernetes.io/component: proxy
 {{- /* Proxies run where the applications do, so the placement of the nodes does not apply. */}}
 {{- $pod := omit (include "trellis.pod" . | fromYaml) "tolerations" }}
 {{- $_ := set $pod "nodeSelector" (merge dict ($proxy.nodeSelector | default dict) (dict "kubernetes.io/os" "linux")) }}
-{{- range $key := list "tolerations" "affinity" "priorityClassName" }}
-{{- with get $proxy $key }}{{ $_ := set $pod $key . }}{{ end }}
-{{- end }}
+{{- $_ := set $pod "affinity" (include "trellis.proxyAffinity" . | fromJson) }}
+{{- with $proxy.tolerations }}{{ $_ := set $pod "tolerations" . }}{{ end }}
+{{- with $proxy.priorityClassName | default (include "trellis.priorityClassName" .) }}{{ $_ := set $pod "priorityClassName" . }}{{ end }}
 {{- /* The autoscaler would otherwise evict the proxy of a machine that it removes while the workers still finish their jobs. */}}
 {{- $annotations := dict "cluster-autoscaler.kubernetes.io/enable-ds-eviction" "false" -}}
 metadata:
-  labels: {{- merge (include "trellis.proxySelector" . | fromYaml) (.Values.commonLabels | default dict) | toYaml | nindent 4 }}
+  labels: {{- include "trellis.podLabels" (list . (include "trellis.proxySelector" . | fromYaml)) | nindent 4 }}
   annotations: {{- merge dict ($proxy.podAnnotations | default dict) $annotations | toYaml | nindent 4 }}
 spec:
   serviceAccountName: {{ include "trellis.proxyName" . }}

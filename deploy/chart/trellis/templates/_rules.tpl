@@ -15,6 +15,35 @@ rules:
     annotations:
       summary: Prometheus cannot scrape any node of {{ $namespace }}/{{ $name }}
       runbook_url: docs/runbooks/TrellisNotScraped.md
+  {{- if (.Values.proxy).enabled }}
+  {{- $proxy := include "trellis.proxyName" . }}
+  {{- $daemonSet := printf "{namespace=%q, daemonset=%q}" $namespace $proxy }}
+  {{- /* Kubernetes cuts the prefix of a pod's name to 58 characters. */}}
+  {{- $proxies := printf "{namespace=%q, pod=~%q}" $namespace (printf "%s[a-z0-9]{5}" (printf "%s-" $proxy | trunc 58)) }}
+  {{- /* A machine that is down has no clients either. Without kube-state-metrics, only the absence of all proxies is noticed. */}}
+  - alert: TrellisProxyMissing
+    expr: |
+      max by (namespace) (kube_daemonset_status_desired_number_scheduled{{ $daemonSet }})
+      - max by (namespace) (kube_daemonset_status_number_ready{{ $daemonSet }})
+      > scalar(
+        count(count by (node) (kube_pod_info{{ $proxies }}) and on (node) kube_node_status_condition{condition="Ready", status="true"} == 0)
+        or vector(0)
+      )
+      or absent(trellis_proxy_connections{{ $proxies }})
+    for: 10m
+    labels: {severity: critical, job: {{ $proxy }}}
+    annotations:
+      summary: A machine has no proxy of {{ $namespace }}/{{ $name }}, so its clients cannot connect
+      runbook_url: docs/runbooks/TrellisProxyMissing.md
+  - alert: TrellisProxyDroppingClients
+    expr: |
+      sum by (namespace, pod) (increase(trellis_proxy_refused_connections_total{{ $proxies }}[10m])) > 0
+      or sum by (namespace, pod) (increase(trellis_proxy_failed_sessions_total{{ $proxies }}[10m])) > 0
+    labels: {severity: warning, job: {{ $proxy }}}
+    annotations:
+      summary: A proxy of {{ $namespace }}/{{ $name }} has refused or closed connections of its clients
+      runbook_url: docs/runbooks/TrellisProxyDroppingClients.md
+  {{- end }}
   {{- if and .Values.backup.schedule (not .Values.backup.restore) }}
   - alert: TrellisBackupMissing
     expr: max by (namespace, job) (trellis_backup_timestamp_seconds{{ $nodes }}) == 0

@@ -1,6 +1,7 @@
 {{- $isPlaintext := eq (get (include "trellis.settings" . | fromJson) "admin_tls") "off" }}
 {{- $tls := $isPlaintext | ternary "" (include "trellis.tlsSecret" .) }}
 {{- $upload := include "trellis.transferContainer" (list . "upload") }}
+{{- $claim := include "trellis.backupClaim" . }}
 {{- with .Values.backup }}
 {{- if .schedule }}
 apiVersion: batch/v1
@@ -24,11 +25,9 @@ spec:
         spec:
           {{- $pod := include "trellis.jobPod" $ | fromYaml }}
           {{- /* A new pod for each failed upload would save another backup, and push an older one off the claim. */}}
-          {{- if and $upload .claim }}{{ $_ := set $pod "restartPolicy" "OnFailure" }}{{ end }}
+          {{- if and $upload $claim }}{{ $_ := set $pod "restartPolicy" "OnFailure" }}{{ end }}
+          {{- with .serviceAccountName }}{{ $_ := set $pod "serviceAccountName" . }}{{ end }}
           {{- toYaml $pod | nindent 10 }}
-          {{- with .serviceAccountName }}
-          serviceAccountName: {{ quote . }}
-          {{- end }}
           {{ empty $upload | ternary "containers" "initContainers" }}:
             - name: backup
               {{- include "trellis.container" $ | nindent 14 }}
@@ -58,7 +57,7 @@ spec:
             - {name: tls, secret: {secretName: {{ quote $tls }}, items: [{key: ca.crt, path: ca.crt}]}}
             {{- end }}
 {{- end }}
-{{- if .claim }}
+{{- if $claim }}
 ---
 # Never runs by itself. `kubectl create job --from` starts a pod in which to list, verify and copy backups. A permanent pod
 # would keep a ReadWriteOnce volume from the backup Jobs.

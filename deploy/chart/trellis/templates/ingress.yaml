@@ -3,11 +3,7 @@
 {{- with .Values.ingress }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
-metadata:
-  {{- include "trellis.metadata" (list $ $name) | nindent 2 }}
-  {{- with .annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
-  {{- end }}
+metadata: {{- include "trellis.metadata" (list $ $name dict .annotations) | nindent 2 }}
 spec:
   {{- with .className }}
   ingressClassName: {{ . | quote }}

@@ -13,7 +13,7 @@ spec:
         - {port: {{ $port }}}
         {{- end }}
       {{- with .clients }}
-      from: {{- toYaml . | nindent 8 }}
+      from: {{- append . (include "trellis.testPeer" $ | fromYaml) | toYaml | nindent 8 }}
       {{- end }}
     {{- if and .clients ($.Values.proxy).enabled }}
     - ports: [{port: beanstalk}]

@@ -1,6 +1,7 @@
 {{- if (.Values.proxy).enabled }}
 {{- $name := include "trellis.proxyName" . }}
-{{- $metadata := include "trellis.metadata" (list . $name (dict "app.kubernetes.io/component" "proxy")) }}
+{{- $component := dict "app.kubernetes.io/component" "proxy" }}
+{{- $metadata := include "trellis.metadata" (list . $name $component) }}
 {{- $selector := include "trellis.proxySelector" . }}
 {{- $state := include "trellis.proxyState" . | fromJson }}
 # A service mesh identifies pods by their ServiceAccount, so the proxies do not share the nodes'.
@@ -11,9 +12,7 @@ automountServiceAccountToken: false
 ---
 apiVersion: apps/v1
 kind: DaemonSet
-metadata:
-  {{- $metadata | nindent 2 }}
-  annotations: {{- toYaml $state.annotations | nindent 4 }}
+metadata: {{- include "trellis.metadata" (list . $name $component $state.annotations) | nindent 2 }}
 spec:
   # Replacing a proxy disconnects its clients.
   updateStrategy: {type: OnDelete}
@@ -28,6 +27,8 @@ metadata: {{- $metadata | nindent 2 }}
 spec:
   type: ClusterIP
   internalTrafficPolicy: Local
+  # Kubernetes marks all pods of a silent kubelet unready, although they still work. Their clients have no other proxy.
+  publishNotReadyAddresses: true
   selector: {{- $selector | nindent 4 }}
   {{- with (.Values.service).ipFamilyPolicy }}
   ipFamilyPolicy: {{ . }}
@@ -48,7 +49,7 @@ spec:
   ingress:
     - ports: [{port: beanstalk}]
       {{- with .clients }}
-      from: {{- toYaml . | nindent 8 }}
+      from: {{- append . (include "trellis.testPeer" $ | fromYaml) | toYaml | nindent 8 }}
       {{- end }}
     {{- if .istioAmbient }}
     - ports: [{port: 15008}]

@@ -1,5 +1,5 @@
 # Has no token or role: Trellis does not use the Kubernetes API.
 apiVersion: v1
 kind: ServiceAccount
-metadata: {{- include "trellis.metadata" (list . (include "trellis.fullname" .)) | nindent 2 }}
+metadata: {{- include "trellis.metadata" (list . (include "trellis.fullname" .) dict (.Values.serviceAccount).annotations) | nindent 2 }}
 automountServiceAccountToken: false

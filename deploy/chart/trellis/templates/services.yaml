@@ -44,11 +44,7 @@ spec:
 # Routes clients to ready nodes.
 apiVersion: v1
 kind: Service
-metadata:
-  {{- include "trellis.metadata" (list . $name) | nindent 2 }}
-  {{- with .Values.serviceAnnotations }}
-  annotations: {{- toYaml . | nindent 4 }}
-  {{- end }}
+metadata: {{- include "trellis.metadata" (list . $name dict .Values.serviceAnnotations) | nindent 2 }}
 spec:
   type: {{ (.Values.service).type | default "ClusterIP" }}
   {{- include "trellis.serviceSpec" . | nindent 2 }}
@@ -61,11 +57,7 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata:
-  {{- include "trellis.metadata" (list $ (printf "%s-external" $name)) | nindent 2 }}
-  {{- with .annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
-  {{- end }}
+metadata: {{- include "trellis.metadata" (list $ (printf "%s-external" $name) dict .annotations) | nindent 2 }}
 spec:
   type: LoadBalancer
   externalTrafficPolicy: {{ .externalTrafficPolicy }}

@@ -25,17 +25,25 @@ spec:
     matchLabels: {{- $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- merge (fromYaml $selector) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
+      labels: {{- include "trellis.podLabels" (list . (merge (fromYaml $selector) (.Values.podLabels | default dict))) | nindent 8 }}
       annotations: {{- merge dict (.Values.podAnnotations | default dict) (dict "kubectl.kubernetes.io/default-container" "trellis") | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ and $download .Values.backup.serviceAccountName | default $name | quote }}
-      {{- include "trellis.pod" . | nindent 6 }}
+      {{- $pod := include "trellis.pod" . | fromYaml }}
+      {{- with include "trellis.priorityClassName" . }}{{ $_ := set $pod "priorityClassName" . }}{{ end }}
+      {{- toYaml $pod | nindent 6 }}
       # The preStop drain, the wait after SIGTERM, and time for the process to exit.
       terminationGracePeriodSeconds: {{ add .Values.drainSeconds (include "trellis.drainTimeoutSeconds" .) 30 }}
       {{- with $affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
       topologySpreadConstraints:
+        {{- $replaced := list }}
+        {{- range .Values.topologySpreadConstraints }}
+        {{- $replaced = append $replaced .topologyKey }}
+        - {{ merge (deepCopy .) (hasKey . "labelSelector" | ternary dict (dict "labelSelector" (dict "matchLabels" (fromYaml $selector)))) | toJson }}
+        {{- end }}
+        {{- if not (has "kubernetes.io/hostname" $replaced) }}
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: {{ .Values.spread.machines }}
@@ -47,6 +55,8 @@ spec:
           {{- end }}
           labelSelector:
             matchLabels: {{- $selector | nindent 14 }}
+        {{- end }}
+        {{- if not (has "topology.kubernetes.io/zone" $replaced) }}
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: {{ .Values.spread.zones }}
@@ -57,6 +67,7 @@ spec:
           {{- end }}
           labelSelector:
             matchLabels: {{- $selector | nindent 14 }}
+        {{- end }}
       {{- if or $restore $recovery .Values.extraInitContainers }}
       initContainers:
         {{- with .Values.extraInitContainers }}

@@ -8,18 +8,22 @@ They mount none of the nodes' Secrets or volumes, which the upgrade may be about
 {{- if dig "enabled" true $check }}
 {{- $restore := .Values.backup.restore }}
 {{- $replacesCluster := or $restore (.Values.recovery).pod }}
+{{- $cleanup := dict "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $account := include "trellis.jobName" (list . "check") }}
+# Argo CD also runs the hooks before the first installation, when the release's ServiceAccount does not exist yet.
+apiVersion: v1
+kind: ServiceAccount
+{{- $first := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-weight" "-1" }}
+metadata: {{- include "trellis.metadata" (list . $account dict (merge $first $cleanup)) | nindent 2 }}
+automountServiceAccountToken: false
 {{- range $action := list "upgrade" "rollback" }}
 {{- $isUpgrade := eq $action "upgrade" }}
 {{- $download := and $isUpgrade $restore (include "trellis.transferContainer" (list $ "download")) }}
 ---
 apiVersion: batch/v1
 kind: Job
-metadata:
-  {{- include "trellis.metadata" (list $ (include "trellis.jobName" (list $ (printf "%s-check" $action)))) | nindent 2 }}
-  annotations:
-    helm.sh/hook: pre-{{ $action }}
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
+{{- $hook := dict "helm.sh/hook" (printf "pre-%s" $action) "helm.sh/hook-output-log-policy" "hook-failed" }}
+metadata: {{- include "trellis.metadata" (list $ (include "trellis.jobName" (list $ (printf "%s-check" $action))) dict (merge $hook $cleanup)) | nindent 2 }}
 spec:
   backoffLimit: 0
   # Helm has its own timeout, but a GitOps tool would wait forever for a pod that cannot start.
@@ -28,11 +32,9 @@ spec:
   template:
     metadata: {{- include "trellis.jobPodMetadata" (list $ (printf "%s-check" $action)) | nindent 6 }}
     spec:
-      {{- include "trellis.jobPod" $ | nindent 6 }}
+      {{- $podAccount := and $download $.Values.backup.serviceAccountName | default $account }}
+      {{- set (include "trellis.jobPod" $ | fromYaml) "serviceAccountName" $podAccount | toYaml | nindent 6 }}
       {{- with $download }}
-      {{- with $.Values.backup.serviceAccountName }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
       initContainers: {{- nindent 8 . }}
       {{- end }}
       containers:

@@ -1,13 +1,17 @@
 {{- /* Refuses backups and restores that cannot work, or that could use another release's backups. Renders nothing. */}}
 {{- $backup := .Values.backup }}
+{{- $claim := include "trellis.backupClaim" . }}
 {{- $uploads := and $backup.schedule ($backup.upload).image }}
-{{- if and $backup.restore (not $backup.claim) (not ($backup.download).image) }}
-{{- fail "backup.restore needs backup.claim or backup.download.image" }}
+{{- if and $backup.claim ($backup.storage).size }}
+{{- fail "set only one of backup.claim, for an existing claim, and backup.storage.size, for a new one" }}
+{{- end }}
+{{- if and $backup.restore (not $claim) (not ($backup.download).image) }}
+{{- fail "backup.restore needs backup.storage.size, backup.claim or backup.download.image" }}
 {{- end }}
 
 {{- with $backup.schedule }}
-{{- if not (or $backup.claim $uploads) }}
-{{- fail "backup.schedule needs backup.claim or backup.upload.image" }}
+{{- if not (or $claim $uploads) }}
+{{- fail "backup.schedule needs backup.storage.size, backup.claim or backup.upload.image" }}
 {{- end }}
 {{- if not $backup.tokenSecret }}
 {{- fail "backup.schedule needs backup.tokenSecret, because the nodes refuse a backup without a token" }}
@@ -27,7 +31,7 @@
 {{- end }}
 
 {{- /* A restore of "latest" and an upload take whatever is in the directory, so it must be this release's alone. */}}
-{{- if and $backup.claim (or $uploads (eq $backup.restore "latest")) }}
+{{- if and $claim (or $uploads (eq $backup.restore "latest")) }}
 {{- $action := eq $backup.restore "latest" | ternary "backup.restore=latest" "backup.upload" }}
 {{- $advice := eq $backup.restore "latest" | ternary "set backup.restore to a file name" "give each release its own backup.directory" }}
 {{- $unseen := .Values.groups | default list }}
@@ -38,15 +42,15 @@
 {{- $pod := .spec.jobTemplate.spec.template.spec }}
 {{- range $volume := ne $release $.Release.Name | ternary $pod.volumes list }}
 {{- range (first $pod.containers).volumeMounts }}
-{{- if and (eq .name $volume.name) (eq (dig "persistentVolumeClaim" "claimName" "" $volume) $backup.claim) (eq (.subPath | default "") (include "trellis.backupDirectory" $)) }}
-{{- fail (printf "%s could take the backups of release %s, which uses the same directory of claim %s: %s" $action $release $backup.claim $advice) }}
+{{- if and (eq .name $volume.name) (eq (dig "persistentVolumeClaim" "claimName" "" $volume) $claim) (eq (.subPath | default "") (include "trellis.backupDirectory" $)) }}
+{{- fail (printf "%s could take the backups of release %s, which uses the same directory of claim %s: %s" $action $release $claim $advice) }}
 {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
 {{- /* `helm template` sees no other release, and neither does the first installation after a disaster. */}}
-{{- if and (without $unseen .Release.Name) (not $backup.directory) }}
+{{- if and $backup.claim (without $unseen .Release.Name) (not $backup.directory) }}
 {{- fail (printf "%s could take the backups of another shard, if they share claim %s: %s, or set backup.directory=. if only this release uses the claim" $action $backup.claim $advice) }}
 {{- end }}
 {{- end }}
