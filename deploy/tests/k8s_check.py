@@ -2,7 +2,8 @@
 """Tests the chart on a real Kubernetes cluster. `make k8s-check` runs it.
 
 It needs kubectl, Helm 3.18 or later, jq, openssl, pip, and three machines that can pull the images. Use a test cluster: the tests
-cordon, taint and drain machines. They create namespaces, and delete them afterwards. Environment variables:
+cordon, taint and drain machines. They create namespaces, PriorityClasses and the Prometheus Operator's kinds, and delete them
+afterwards. Environment variables:
 
   IMAGE         the image to test, such as registry.example/trellis:0.9.0
   OLD_IMAGE     the previous release's image; needed for the upgrades from it, and for proxy_service
@@ -30,7 +31,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from k8s import changes, disasters, failures, installations, previous, proxies, quick_start, shards, sidecar, teams
+from k8s import changes, disasters, failures, installations, previous, production, proxies, quick_start, shards, sidecar, teams
 from k8s.clients import OPEN_API, Load, no_http_errors, report_loads, start_loads
 from k8s.commands import CheckError
 from k8s.release import Release, machines, namespace, volumes_can_grow
@@ -70,6 +71,7 @@ PLANNED: set[Test] = {
 STANDALONE: list[Test] = [
     quick_start.readme,
     quick_start.manual,
+    production.production,
     installations.two_machines,
     installations.tainted_machine,
     installations.api_locked,
@@ -88,12 +90,14 @@ STANDALONE: list[Test] = [
     shards.wrong_shard,
     shards.site_lost,
     previous.from_previous_release,
+    proxies.upgrade_and_roll_back,
 ]
 NEEDS: dict[Test, str] = {
     failures.power_cut: "POWER_OFF",
     sidecar.proxy_sidecar: "POWER_OFF",
     proxies.proxy_service: "OLD_IMAGE POWER_OFF CUT_OFF",
     previous.from_previous_release: "OLD_IMAGE",
+    proxies.upgrade_and_roll_back: "OLD_IMAGE",
 }
 
 

@@ -41,12 +41,15 @@ def scaled(release: Release) -> None:
     up = procedure("k8s-scale-up")
     down = procedure("k8s-scale-down")
     with open_terminal(release) as terminal:
+        terminal.edit("--set=replicas=5")
         terminal.run(up)
         release.wait_healthy(5)
+        terminal.edit("--set=replicas=3")
         interrupted, _ = interrupt(down, before="helm upgrade")
         for script in (interrupted, down, down):
             terminal.run(script)
         wait("the removed pods to stop", lambda: (len(pods := release.pods()) == 3, list(pods)))
+        terminal.edit("--set=replicas=5")
         terminal.run(up)
     release.wait_healthy(5)
     release.upgrade("replicas=3")
@@ -60,6 +63,7 @@ def larger_volumes(release: Release) -> None:
     """While a node is away, as with a full disk, only the claims grow. Then interrupted, repeated, and run once more. No pod restarts."""
     enlarge = procedure("k8s-larger-volumes")
     with open_terminal(release) as terminal:
+        terminal.edit("--set=storage.size=50Gi")
         with release.kept_down("trellis-2"):
             terminal.expect_refusal("trellis-2", enlarge)
             release.kubectl("get", "statefulset/trellis")

@@ -1,21 +1,45 @@
 """Creates the Secrets for tokens and TLS."""
 
 import os
+import re
+import shlex
 import subprocess
 import tempfile
 from pathlib import Path
 
+from .manual import procedure
 from .release import Release
+from .terminal import Terminal
+
+
+def run_image(release: Release, arguments: list[str]) -> None:
+    """Runs the image to its end in the pod `token`."""
+    release.create_pod("token", {"image": os.environ["IMAGE"], "args": arguments})
+    release.kubectl("wait", "pod/token", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=180s")
+
+
+def without_docker(release: Release, script: str) -> str:
+    """Runs the script's `docker run` as a pod, and replaces it with a command that prints the pod's output."""
+    [(line, arguments)] = re.findall(r"(docker run --rm \S+ ([^|]+))", script)
+    run_image(release, shlex.split(arguments))
+    return script.replace(line, "kubectl logs token ")
 
 
 def create_token(release: Release) -> str:
     """Creates an admin token, and the Secrets `access` and `token` for it."""
-    arguments = ["token", "create", "test", "--rights=admin", "--file=-"]
-    release.create_pod("token", {"image": os.environ["IMAGE"], "args": arguments})
-    release.kubectl("wait", "pod/token", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=180s")
+    run_image(release, ["token", "create", "test", "--rights=admin", "--file=-"])
     token, entry = release.kubectl("logs", "token").split("\n", 1)
     release.create("Secret", "access", stringData={"access.toml": entry})
     release.create("Secret", "token", stringData={"token": token})
+    return token
+
+
+def add_token(terminal: Terminal) -> str:
+    """Adds an admin token to the terminal's access.toml, and uploads that, as the manual says. Returns the token."""
+    token, entry = terminal.run(procedure("k8s-new-token")).split("\n", 1)
+    file = terminal.directory / "access.toml"
+    file.write_text(f"{file.read_text()}\n{entry}")
+    terminal.run(procedure("k8s-write-access"))
     return token
 
 

@@ -2,14 +2,13 @@
 
 import json
 import os
-import shlex
 
 from .clients import Client
 from .commands import expect, run_binary, wait
-from .credentials import create_token
-from .manual import fill_in, interrupt, procedure
-from .object_storage import RCLONE_EXAMPLE, rclone_flags, start_server
-from .release import DEPLOY, Release
+from .credentials import create_token, without_docker
+from .manual import code_block, fill_in, interrupt, procedure
+from .object_storage import rclone_flags, start_server
+from .release import Release
 from .terminal import Terminal, open_terminal
 
 BACKUPS = "accessSecret=access,backup.tokenSecret=token,backup.schedule=@yearly"
@@ -129,15 +128,15 @@ def restore_from_outside(release: Release) -> None:
     release.wait_healthy(1)
     uninstall = procedure("k8s-uninstall")
     with open_terminal(release) as terminal:
-        terminal.run(procedure("k8s-tokens") + procedure("k8s-schedule-backups"))
+        terminal.edit(text=code_block("kubernetes-recovery.md", "tokenSecret:"))
+        terminal.run(without_docker(release, procedure("k8s-schedule-backups")))
+        terminal.run(procedure("k8s-back-up-now"))
         client.put_jobs()
         terminal.expect_refusal("trellis-2", procedure("k8s-replace-volume"))
-        values = terminal.directory / "values.json"
-        values.write_text(release.helm("get", "values", "trellis", "--output=json"))
 
         def install_again() -> None:
             wait("all pods to stop", lambda: (not (pods := release.pods()), list(pods)))
-            release.install(flags=[f"--values={values}"])
+            release.install(flags=[f"--values={terminal.values_file}"])
             release.wait_rollout(1)
 
         interrupted, _ = interrupt(uninstall, before="kubectl delete pvc")
@@ -147,6 +146,8 @@ def restore_from_outside(release: Release) -> None:
         client.put_jobs()
         terminal.run(uninstall)
         expect(not release.volumes(), "the uninstallation left a volume")
+        deleted = release.kubectl("get", "pvc/trellis-backups", "--output=jsonpath={.metadata.deletionTimestamp}")
+        expect(not deleted, "the uninstallation deleted the backups")
         saved = terminal.saved_files()[-1]
         terminal.expect_refusal("not found", uninstall)
         install_again()
@@ -161,7 +162,6 @@ def restore_from_bucket(release: Release) -> None:
     replacements = {
         "https://s3.example.com": storage["RCLONE_CONFIG_STORE_ENDPOINT"],
         "=KEY": f"={storage['RCLONE_CONFIG_STORE_ACCESS_KEY_ID']}",
-        f"--values {RCLONE_EXAMPLE.relative_to(DEPLOY.parent)}": shlex.join(rclone_flags()),
     }
     start_upload, await_upload = interrupt(fill_in(procedure("k8s-object-storage"), replacements), before="kubectl wait")
 
@@ -171,6 +171,7 @@ def restore_from_bucket(release: Release) -> None:
         return any(state["restartCount"] for state in states), states
 
     with open_terminal(release) as terminal:
+        terminal.edit(*rclone_flags())
         terminal.run(start_upload)
         wait("the upload to fail", upload_was_retried)
         key = "RCLONE_CONFIG_STORE_SECRET_ACCESS_KEY"

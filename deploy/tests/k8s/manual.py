@@ -34,8 +34,10 @@ def fill_in(script: str, replacements: dict[str, str]) -> str:
 
 
 def for_release(script: str, name: str) -> str:
-    """Addresses another release, its pods and its volumes."""
-    return re.sub(r"(helm \w+ |statefulset[ /]|cronjob/|instance=)trellis\b|trellis(?=-\d)", lambda found: (found[1] or "") + name, script)
+    """Addresses another release, its pods, its volumes and its values file."""
+    return re.sub(
+        r"(helm \w+ |statefulset[ /]|cronjob/|instance=)trellis\b|trellis(?=-\d|\.yaml)", lambda found: (found[1] or "") + name, script
+    )
 
 
 def interrupt(script: str, before: str) -> tuple[str, str]:
@@ -52,8 +54,3 @@ def team_values() -> str:
 
 def team_entries() -> str:
     return code_block("sharing-a-cluster.md", "[[client]]")
-
-
-def token_functions() -> str:
-    """Returns the definitions of the shell functions, without the commands after them."""
-    return "".join(re.findall(r"^\w+\(\) \{\n.*?^\}\n", procedure("k8s-tokens"), re.M | re.S))

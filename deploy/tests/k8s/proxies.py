@@ -117,11 +117,61 @@ def drain(release: Release, host: str) -> None:
     release.wait_rollout()
 
 
+def expect_namespace_user_needs_one_value(release: Release) -> None:
+    """A user who may write only to the namespace cannot create the PriorityClass. Their upgrade must then change nothing."""
+    release.kubectl("create", "rolebinding", "team", "--clusterrole=admin", "--user=team")
+    words = ("upgrade", release.name, CHART, "--reuse-values", f"--set={image_values()}", "--kube-as-user=team")
+    release.expect_refused("priorityclasses", *words)
+    release.helm(*words, "--set=priorityClass.create=false", "--dry-run=server")
+
+
+def upgrade_and_roll_back(release: Release) -> None:
+    """The previous chart is upgraded with --reuse-values, and with its values file. Each upgrade is rolled back. No proxy restarts."""
+    install_previous(release, "proxy.enabled=true")
+    hosts = [pod["spec"]["nodeName"] for pod in release.pods().values()]
+    wait_for_proxies(release, hosts)
+    before = processes(release, hosts)
+    original = release.revision()
+    expect_namespace_user_needs_one_value(release)
+    loads = [start_clients(release, "clients", hosts[0])]
+
+    def expect_nodes(variable: str) -> None:
+        images = {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()}
+        expect(images == {os.environ[variable]}, f"the nodes run {images}")
+
+    def roll_back() -> None:
+        expect_nodes("IMAGE")
+        release.helm("rollback", release.name, original)
+        release.wait_rollout()
+        expect_nodes("OLD_IMAGE")
+
+    with open_terminal(release) as terminal:
+
+        def follow_the_manual() -> None:
+            terminal.edit(f"--set={image_values()}")
+            terminal.run(procedure("k8s-upgrade"))
+            release.wait_rollout()
+            terminal.edit("--set=proxy.revision=2")
+            terminal.run(procedure("k8s-proxy-revision"))
+            image = release.kubectl("get", "daemonset/trellis-proxy", "--output=jsonpath={.spec.template.spec.containers[0].image}")
+            expect(image == os.environ["IMAGE"], f"a new machine would get the proxy {image}")
+            # The old proxies still run, and Helm must not wait for their replacement.
+            terminal.run(fill_in(procedure("k8s-upgrade"), {"20m": "2m"}))
+
+        measure("upgrade with --reuse-values", loads, lambda: upgrade(release))
+        measure("rollback", loads, roll_back)
+        measure("upgrade with the values file", loads, follow_the_manual)
+        measure("rollback", loads, roll_back)
+    expect(processes(release, hosts) == before, "a proxy was restarted")
+    finish(loads[0])
+
+
 def proxy_service(release: Release) -> None:
     """Adds the proxies to the previous release. One is renewed after the upgrade, so that the failures meet both versions."""
     install_previous(release)
     with open_terminal(release) as terminal:
-        terminal.run(procedure("k8s-enable-proxies"))
+        terminal.edit("--set=proxy.enabled=true")
+        terminal.run(procedure("k8s-apply-values"))
     release.wait_rollout()
     hosts = [pod["spec"]["nodeName"] for pod in release.pods().values()]
     wait_for_proxies(release, hosts)
@@ -130,6 +180,7 @@ def proxy_service(release: Release) -> None:
 
     finish(loads.pop())
     with open_terminal(release) as terminal:
+        terminal.edit("--set=proxy.revision=2")
         terminal.run(procedure("k8s-proxy-revision"))
     measure("renewal of another proxy", loads, lambda: renew(release, hosts[1]))
     loads.append(start_clients(release, "renewed", hosts[1]))

@@ -22,6 +22,12 @@ def image_values(variable: str = "IMAGE") -> str:
     return f"image.repository={repository},image.tag={tag}"
 
 
+def install_flags() -> list[str]:
+    """The arguments of Helm that adapt the chart to the test's cluster."""
+    test_image = os.environ.get("TEST_IMAGE", "docker.io/library/busybox:1.37")
+    return [*shlex.split(os.environ.get("VALUES", "")), f"--set={image_values()},testImage={test_image}"]
+
+
 def is_ready(pod: Json) -> bool:
     conditions = {condition["type"]: condition["status"] for condition in pod["status"].get("conditions", [])}
     return "deletionTimestamp" not in pod["metadata"] and conditions.get("Ready") == "True"
@@ -62,9 +68,7 @@ class Release:
         return self.kubectl("exec", pod, "--", "/trellis", *words)
 
     def install(self, *values: str, chart: Path = CHART, flags: Sequence[str] = ()) -> None:
-        test_image = os.environ.get("TEST_IMAGE", "docker.io/library/busybox:1.37")
-        settings = [f"--set={value}" for value in (image_values(), f"testImage={test_image}", *values)]
-        self.helm("install", self.name, chart, *shlex.split(os.environ.get("VALUES", "")), *flags, *settings)
+        self.helm("install", self.name, chart, *install_flags(), *flags, *(f"--set={value}" for value in values))
 
     def upgrade(self, values: str) -> None:
         self.helm("upgrade", self.name, CHART, "--reuse-values", f"--set={values}")
@@ -163,6 +167,9 @@ def namespace(name: str) -> Iterator[Release]:
             print(f"KEEP is set: namespace {name} is not deleted")
         else:
             attempt("kubectl", "delete", "namespace", name, "--wait=false")
+            for found in attempt("kubectl", "get", "priorityclasses", "--output=name").stdout.decode().split():
+                if f"/trellis.{name}." in found:
+                    attempt("kubectl", "delete", found)
 
 
 def machines() -> list[str]:

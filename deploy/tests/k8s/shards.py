@@ -47,8 +47,7 @@ def site_lost(first: Release) -> None:
         report_loads(loads, pause_max=8)
 
         with open_terminal(first) as terminal:
-            for shard in (first, second):
-                (terminal.directory / f"{shard.name}.yaml").write_text(shard.helm("get", "values", shard.name, "--output=yaml"))
+            Terminal(second, terminal.directory).save_values()
             run("kubectl", "delete", "namespace", first.namespace, "--timeout=600s")
             create_namespace(first.namespace)
             create_secrets(first, storage)
@@ -83,7 +82,8 @@ def shared_claim(first: Release) -> None:
         _, rest = interrupt(restore_script(), before="backup.restore=latest")
         terminal.run(rest)
         client.expect_jobs()
-        Terminal(second, terminal.directory).run(restore_script())
+    with open_terminal(second) as terminal:
+        terminal.run(restore_script())
     jobs = json.loads(second.trellis("trellis-b-0", "status", "--json"))["jobs"]
     expect(jobs == 0, f"trellis-b had no jobs, but restored {jobs}")
 

@@ -5,7 +5,7 @@ import json
 from . import failures, manual
 from .clients import Client, Load, report_loads
 from .commands import expect, run, wait
-from .credentials import Authority, create_certificates
+from .credentials import Authority, add_token, create_certificates
 from .release import CHART, Release
 from .sidecar import PAUSE_MAX, example_sidecar, expect_undisturbed
 from .terminal import open_terminal
@@ -17,23 +17,17 @@ UNTRUSTED = "TLSV1_ALERT_UNKNOWN_CA"
 
 
 def create_access_secret(release: Release) -> str:
-    """Adds a token to the guide's entries with the manual's new_token, and returns it. An invalid file must change nothing."""
+    """Adds a token to the guide's entries, and returns it. An invalid file must not replace the Secret."""
+    query = ("get", "secret/trellis-access", "--output=jsonpath={.data}")
     with open_terminal(release) as terminal:
-        script = f"{manual.token_functions()}new_token ops admin"
         file = terminal.directory / "access.toml"
-        token = terminal.directory / "ops.token"
-        # Some editors write no newline after the last line.
-        file.write_text(manual.team_entries().rstrip())
-        terminal.run(script)
-
-        def state() -> tuple[str, str, str]:
-            return file.read_text(), token.read_text(), release.kubectl("get", "secret/trellis-access", "--output=jsonpath={.data}")
-
+        file.write_text(manual.team_entries())
+        token = add_token(terminal)
+        before = release.kubectl(*query)
         file.write_text(manual.team_entries().replace("rights", "rihgts"))
-        before = state()
-        terminal.expect_refusal("rihgts", script)
-        expect(state() == before, "new_token changed a file or the Secret, although the access file was invalid")
-        return token.read_text().strip()
+        terminal.expect_refusal("rihgts", manual.procedure("k8s-write-access"))
+    expect(release.kubectl(*query) == before, "an invalid access file replaced the Secret")
+    return token
 
 
 def start_team(release: Release, name: str, nodes: Authority, teams: Authority) -> Load:
@@ -89,7 +83,7 @@ def two_teams(release: Release) -> None:
     release.trellis("trellis-0", "queues", "list")
     release.trellis("trellis-0", "upgrade", "check", "--addr=https://localhost:11302")
     status = client.call("request", host="trellis", path="/v1/queues", ca=nodes.certificate, token=token)
-    expect(status == 200, f"a request with the token from new_token returned {status}")
+    expect(status == 200, f"a request with the access file's token returned {status}")
     check_trust(client, nodes, teams)
 
     loads = [start_team(release, name, nodes, teams) for name in ("shop", "billing")]

@@ -1,23 +1,45 @@
 """An operator's shell, in which tests run the procedures of the manual."""
 
 import contextlib
+import json
 import os
 import shlex
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from .commands import expect, expect_refusal, run
+from .commands import attempt, expect, expect_refusal, run
 from .manual import for_release
 from .release import DEPLOY, Release
 
 
 class Terminal:
-    """Runs scripts against one release, in a directory that has `deploy` as a checkout does."""
+    """Runs scripts against one release, in a directory that has the release's values file, and `deploy` as a checkout does."""
 
     def __init__(self, release: Release, directory: Path) -> None:
         self.release = release
         self.directory = directory
+
+    @property
+    def values_file(self) -> Path:
+        return self.directory / f"{self.release.name}.yaml"
+
+    def save_values(self) -> None:
+        """Writes the values of the deployed revision to the values file, if the release exists."""
+        history = json.loads(attempt(*self.release.helm_line("history", self.release.name, "--output=json")).stdout or "[]")
+        if deployed := [entry["revision"] for entry in history if entry["status"] == "deployed"]:
+            self.values_file.write_text(
+                self.release.helm("get", "values", self.release.name, f"--revision={deployed[-1]}", "--output=yaml")
+            )
+
+    def edit(self, *flags: str, text: str = "{}") -> None:
+        """Merges Helm's flags and YAML text into the values file. A chart that prints its values does that without a YAML library."""
+        with tempfile.TemporaryDirectory() as chart:
+            Path(chart, "Chart.yaml").write_text("{apiVersion: v2, name: values, version: 1.0.0}")
+            Path(chart, "templates").mkdir()
+            Path(chart, "templates/values.yaml").write_text("kind: Values\nvalues: {{ toJson .Values }}\n")
+            output = run(*self.release.helm_line("template", chart, f"--values={self.values_file}", "--values=-", *flags), stdin=text)
+        self.values_file.write_text(output.partition("\nvalues: ")[2])
 
     def _with_setup(self, script: str) -> str:
         namespace = f"--namespace={self.release.namespace}"
@@ -49,4 +71,6 @@ class Terminal:
 def open_terminal(release: Release) -> Iterator[Terminal]:
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "deploy").symlink_to(DEPLOY)
-        yield Terminal(release, Path(directory))
+        terminal = Terminal(release, Path(directory))
+        terminal.save_values()
+        yield terminal
