@@ -19,10 +19,14 @@ pub mod result;
 mod run;
 mod scenario;
 
-pub use cluster::{Cluster, Programs, Setup};
+pub use cluster::{
+    Cluster, Programs, READY_TIMEOUT, Setup, host, node_name, peer_address, wait_until,
+};
 pub use disks::{DISK_SCENARIOS, DiskScenario, DiskSettings};
 pub use figures::Figures;
-pub use nemesis::{InjectedFault, NEMESIS_KINDS, Nemesis, NemesisKind, Plan};
+pub use nemesis::{
+    InjectedFault, NEMESIS_KINDS, Nemesis, NemesisKind, OneShotNemesis, Plan, restart,
+};
 pub use result::RunResult;
 pub use run::{Settings, run_scenario};
 pub use scenario::{Scenario, Step};

@@ -263,13 +263,13 @@ impl ScenarioRun<'_> {
             healed
                 .with_context(|| format!("cannot heal {}", kind.name))
                 .map_err(StepError::Nemesis)?;
-            inner = Some(fault_index);
+            inner = Some((kind, fault_index));
         } else if is_lasting {
             thread::sleep(LASTING_TIME);
             // The checker requires a slow node to be unready until its fault ends, so the history
             // must not include the recovery.
             let (fault, now) = (&self.faults[fault_index], self.now());
-            self.record_fault(fault, now, FaultStage::End);
+            self.record_fault(step.outer, fault, now, FaultStage::End);
             self.lasting.push((step.outer.name, fault.from, now));
         } else {
             thread::sleep(outer.duration());
@@ -284,10 +284,13 @@ impl ScenarioRun<'_> {
             .wait_until_ready(READY_TIMEOUT + RELAPSE_TIME * u32::from(is_lasting))
             .map_err(StepError::Cluster)?;
         let now = self.now();
-        for index in [Some(fault_index), inner].into_iter().flatten() {
+        for (kind, index) in [Some((step.outer, fault_index)), inner]
+            .into_iter()
+            .flatten()
+        {
             self.faults[index].to = now;
             if !is_lasting {
-                self.record_fault(&self.faults[index], now, FaultStage::End);
+                self.record_fault(kind, &self.faults[index], now, FaultStage::End);
             }
         }
         let replies = self.reply_count() - replies_before;
@@ -366,16 +369,15 @@ impl ScenarioRun<'_> {
             to: Nanos::MAX,
             gap_ms: 0,
         };
-        self.record_fault(&fault, from, FaultStage::Begin);
+        self.record_fault(kind, &fault, from, FaultStage::Begin);
         self.faults.push(fault);
         Ok(self.faults.len() - 1)
     }
 
-    fn record_fault(&self, fault: &FaultRecord, time: Nanos, stage: FaultStage) {
+    fn record_fault(&self, kind: NemesisKind, fault: &FaultRecord, time: Nanos, stage: FaultStage) {
         // A harmless nemesis is left out of the history, because the checker relaxes some checks
         // during recorded faults.
-        let harmless = NemesisKind::named(&fault.kind).is_some_and(|kind| kind.harmless);
-        if !harmless {
+        if !kind.harmless {
             self.cluster.record_fault(fault, time, stage);
         }
     }

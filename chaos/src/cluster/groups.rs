@@ -81,6 +81,7 @@ impl Cluster {
     pub(super) fn join_groups(&mut self) -> Result<()> {
         let others: Vec<_> = self.members.iter().skip(1).map(|group| group[0]).collect();
         for node in others {
+            self.trust(node, 0)?;
             let body = format!(r#"{{"address":"{}"}}"#, peer_address(node));
             let response = self.admin_request(0, "POST", "/v1/groups", &body, ADMIN_TIMEOUT)?;
             if response.status != 200 {

@@ -1,6 +1,6 @@
 //! Launches a cluster, either in network namespaces or on loopback.
 
-use std::net::Ipv4Addr;
+use std::{net::Ipv4Addr, path::PathBuf};
 
 use anyhow::{Context as _, Result};
 use tempfile::TempDir;
@@ -13,6 +13,7 @@ use trellis_testkit::{
 
 use super::{
     Cluster, READY_TIMEOUT,
+    admin::create_token,
     balancer::Balancer,
     fake_clock::FakeClock,
     links::Links,
@@ -49,6 +50,12 @@ impl Cluster {
         cluster.network = Some(network);
         cluster.links = links;
         cluster.peer_hosts = (0..host_count).map(host).collect();
+        cluster.admin_token = Some(create_token(&programs.server, &cluster.access_file())?);
+        if setup.single_founder {
+            for group in &mut cluster.members {
+                group.truncate(1);
+            }
+        }
         cluster.publish_host_names()?;
         for node in 0..host_count {
             cluster.prepare_node(node, programs, setup)?;
@@ -73,6 +80,10 @@ impl Cluster {
             .context("cannot form the cluster")?;
         cluster.join_groups()?;
         Ok(cluster)
+    }
+
+    fn access_file(&self) -> PathBuf {
+        self.work_dir().join("access.toml")
     }
 
     fn prepare_node(&mut self, node: usize, programs: &Programs, setup: Setup) -> Result<()> {
@@ -103,12 +114,19 @@ impl Cluster {
             variables.push(("TRELLIS_SYNC_TIMEOUT_MS".to_owned(), "10000".to_owned()));
         }
         variables.extend(ApiConfig::variables(self.api_address(node), self.root_ip()));
-        let group = self.group_size.group_of(node);
-        let members = self.group_size.initial_members(group).into_iter();
+        let access_file = self.access_file().display().to_string();
+        variables.push(("TRELLIS_ADMIN_ACCESS".to_owned(), access_file));
+        let mut flags = Vec::new();
+        if setup.single_founder {
+            flags.push("--set=rejoin=true".to_owned());
+            flags.push(format!("--peer-address={}", peer_address(node)));
+        }
+        let members = self.members[self.group_size.group_of(node)].iter().copied();
         let members = members.map(|node| format!("{}={}", node_name(node), peer_address(node)));
         let launch = LaunchConfig {
             log: self.work_dir.path().join(format!("{name}.log")),
             initial_members: members.collect(),
+            flags,
             variables,
             ..self
                 .network()?

@@ -12,6 +12,7 @@
 //! to the *current group*. The runner selects it before it calls a nemesis, so that most nemeses
 //! need not know about groups.
 
+mod admin;
 mod api;
 mod balancer;
 mod clock;
@@ -52,8 +53,10 @@ pub(crate) use groups::MOVING_TUBE;
 pub(crate) use links::LinkSettings;
 pub(crate) use setup::LoopbackSetup;
 pub use setup::{Programs, Setup};
-pub(crate) use topology::{INITIAL_MEMBERS, host, node_name, peer_address};
-pub(crate) use wait::{poll_until, wait_until};
+pub(crate) use topology::INITIAL_MEMBERS;
+pub use topology::{host, node_name, peer_address};
+pub(crate) use wait::poll_until;
+pub use wait::wait_until;
 
 use crate::result::FaultRecord;
 use balancer::Balancer;
@@ -64,7 +67,7 @@ use topology::{BALANCER_HOST, GroupSize, PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSE
 use volume::Volume;
 
 /// How long a group may take until all its members are ready.
-pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
+pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The server processes of one run, and their environment.
 pub struct Cluster {
@@ -80,6 +83,8 @@ pub struct Cluster {
     volumes: Vec<Volume>,
     disks: Vec<Mount>,
     work_dir: TempDir,
+    /// The token for the admin ports. `None` if the nodes run on loopback.
+    admin_token: Option<String>,
     /// For each group, the nodes that are members and are expected to be ready when no fault is
     /// active.
     members: Vec<Vec<usize>>,
@@ -123,6 +128,7 @@ impl Cluster {
             volumes: Vec::new(),
             disks: Vec::new(),
             work_dir,
+            admin_token: None,
             members: (0..group_count)
                 .map(|group| group_size.initial_members(group))
                 .collect(),
@@ -156,7 +162,8 @@ impl Cluster {
         self.nodes[node].launch.clients
     }
 
-    pub(crate) fn admin_address(&self, node: usize) -> SocketAddr {
+    /// Returns the address of the node's admin port.
+    pub fn admin_address(&self, node: usize) -> SocketAddr {
         self.nodes[node].launch.admin
     }
 

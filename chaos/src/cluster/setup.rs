@@ -30,6 +30,9 @@ pub struct Setup {
     pub sharded: bool,
     /// A group has five members instead of three.
     pub five_nodes: bool,
+    /// Only the first node is started, and is the only initial member. All nodes have `rejoin`, as
+    /// in the chart, so the others join when they are started.
+    pub single_founder: bool,
     /// A node exits if a sync takes 10 s.
     pub short_sync_timeout: bool,
 }
@@ -45,6 +48,7 @@ impl Setup {
             faulty_disks: self.faulty_disks || other.faulty_disks,
             sharded: self.sharded || other.sharded,
             five_nodes: self.five_nodes || other.five_nodes,
+            single_founder: self.single_founder || other.single_founder,
             short_sync_timeout: self.short_sync_timeout || other.short_sync_timeout,
         }
     }

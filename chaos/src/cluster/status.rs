@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail};
 use rand::{RngExt, rngs::StdRng};
 use serde_json::Value;
 use trellis_checker::history::NodeEvent;
-use trellis_testkit::admin::{self, HttpResponse, http_request};
+use trellis_testkit::admin::{self, http_request};
 
 use super::{
     Cluster, READY_TIMEOUT, exit_kinds::EXIT_REBUILDING, node_name, wait::POLL_INTERVAL, wait_until,
@@ -39,20 +39,6 @@ impl Cluster {
             STATUS_TIMEOUT,
         )?;
         Ok(serde_json::from_str(&response.body)?)
-    }
-
-    /// Sends a request to the node's admin port, as the CLI does. An HTTP error status is returned
-    /// as a response, not as an error.
-    pub fn admin_request(
-        &self,
-        node: usize,
-        method: &str,
-        path: &str,
-        body: &str,
-        timeout: Duration,
-    ) -> Result<HttpResponse> {
-        let admin = self.nodes[node].launch.admin;
-        Ok(http_request(admin, method, path, body, timeout)?)
     }
 
     /// Returns whether the node passes its readiness probe.

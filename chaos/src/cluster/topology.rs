@@ -15,17 +15,17 @@ pub(super) const PROXY_LISTEN_OFFSET: u8 = 100;
 pub(super) const PROXY_SOURCE_OFFSET: u8 = 150;
 
 /// Returns the name that the node has in the cluster and in the history.
-pub(crate) fn node_name(node: usize) -> String {
+pub fn node_name(node: usize) -> String {
     format!("node-{node}")
 }
 
 /// Returns the node's peer address as `hostname:port`.
-pub(crate) fn peer_address(node: usize) -> String {
+pub fn peer_address(node: usize) -> String {
     format!("node-{node}.trellis.test:{PEER_PORT}")
 }
 
 /// Returns the last byte of the IP address of the node's host.
-pub(crate) fn host(node: usize) -> u8 {
+pub fn host(node: usize) -> u8 {
     u8::try_from(node + 1).unwrap_or(u8::MAX)
 }
 

@@ -14,7 +14,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Calls `attempt` until it succeeds, and returns its value. After `timeout`, it returns the latest
 /// error with `description` as context.
-pub(crate) fn wait_until<T>(
+pub fn wait_until<T>(
     timeout: Duration,
     description: &str,
     mut attempt: impl FnMut() -> Result<T>,

@@ -51,11 +51,13 @@ const DEFAULT_SETUP: Setup = Setup {
     faulty_disks: false,
     sharded: false,
     five_nodes: false,
+    single_founder: false,
     short_sync_timeout: false,
 };
 
 impl NemesisKind {
-    const fn new(
+    /// Describes a nemesis that needs no optional part of the environment.
+    pub const fn new(
         name: &'static str,
         fault_number: u32,
         description: &'static str,

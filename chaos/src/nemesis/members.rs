@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use trellis_checker::history::FaultStage;
 
 use super::{InjectedFault, Nemesis, files::wait_for_rejection};
-use crate::cluster::{Cluster, READY_TIMEOUT, Rejection, node_name, peer_address, wait_until};
+use crate::cluster::{Cluster, READY_TIMEOUT, Rejection, node_name, wait_until};
 
 /// How long a membership change may take while a node is down.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,22 +21,11 @@ const BLOCKED_TIME: Duration = Duration::from_secs(4);
 /// The number of a hanging fsync in the fault report.
 const SYNC_HANG: u32 = 28;
 
-/// Changes the node's command line so that its next start joins the current group instead of
-/// bootstrapping.
-pub(super) fn configure_to_join(cluster: &mut Cluster, node: usize) {
-    let seeds: Vec<_> = cluster
-        .members()
-        .iter()
-        .map(|member| peer_address(*member))
-        .collect();
-    let launch = &mut cluster.node(node).launch;
-    launch.initial_members.clear();
-    launch.flags = vec![
-        "--peer-address".to_owned(),
-        peer_address(node),
-        "--join".to_owned(),
-        seeds.join(","),
-    ];
+/// Starts a node with `join` and runs `member add` for it. It does not wait for the node to join.
+fn start_and_invite(cluster: &mut Cluster, node: usize) -> Result<()> {
+    cluster.configure_to_join(node);
+    cluster.start(node)?;
+    cluster.invite(node)
 }
 
 /// Removes a member by name, retrying until the cluster accepts or [`CHANGE_TIMEOUT`] has passed.
@@ -83,8 +72,7 @@ pub(super) struct AddMember {
 impl Nemesis for AddMember {
     fn inject(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<InjectedFault> {
         let new_node = cluster.free_host().context("no host is free")?;
-        configure_to_join(cluster, new_node);
-        cluster.start(new_node)?;
+        start_and_invite(cluster, new_node)?;
         // Wait until the new node has contacted the cluster and learned its ID.
         wait_until(READY_TIMEOUT, "the new node has found the cluster", || {
             let status = cluster.status(new_node)?;
@@ -181,8 +169,7 @@ impl Nemesis for RemoveMember {
         wait_for_rejection(cluster, victim, Rejection::Removed)?;
         let data = cluster.data_dir(victim);
         fs::remove_dir_all(&data)?;
-        configure_to_join(cluster, victim);
-        cluster.start(victim)?;
+        start_and_invite(cluster, victim)?;
         cluster.set_member(victim, true);
         let observation = format!(
             "{} was killed before it could commit the removal of {}",
@@ -225,8 +212,7 @@ impl Nemesis for RemovedMemberReturns {
             return Ok(());
         };
         fs::remove_dir_all(cluster.data_dir(node))?;
-        configure_to_join(cluster, node);
-        cluster.start(node)?;
+        start_and_invite(cluster, node)?;
         cluster.set_member(node, true);
         cluster.wait_until_ready(CHANGE_TIMEOUT).map(|_| ())
     }

@@ -32,6 +32,7 @@ use rand::rngs::StdRng;
 
 pub use kinds::{NEMESIS_KINDS, NemesisKind};
 pub(crate) use lasting::PACED_WRITERS;
+pub use restarts::restart;
 pub use schedule::Plan;
 
 use crate::cluster::Cluster;

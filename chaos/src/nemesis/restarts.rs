@@ -19,7 +19,7 @@ pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(50);
 const STALE_NAMES_TIME: Duration = Duration::from_secs(10);
 
 /// Stops the node with SIGTERM, verifies that it exits with code 0, and starts it again.
-fn restart(cluster: &mut Cluster, node: usize) -> Result<()> {
+pub fn restart(cluster: &mut Cluster, node: usize) -> Result<()> {
     cluster.signal(node, Signal::TERM);
     cluster.node(node).wait_for_exit(SHUTDOWN_TIMEOUT)?;
     let code = cluster.node(node).exit_code();

@@ -21,7 +21,7 @@ use trellis_testkit::recording::{PINNED_BYTES_PER_SECOND, Recording};
 
 use super::{
     impairment::{Impairment, Packets},
-    members::{configure_to_join, remove_member},
+    members::remove_member,
 };
 use crate::{
     cluster::{Cluster, Rejection, node_name},
@@ -250,15 +250,18 @@ impl GroupFaults {
             Operation::RemoveNode => &["member", "remove", "--force", &node_name(spare)],
             Operation::AddNode => {
                 self.extra_node = Some(spare);
-                configure_to_join(cluster, spare);
-                return cluster.start(spare);
+                cluster.configure_to_join(spare);
+                cluster.start(spare)?;
+                let invitation = cluster.invitation(spare);
+                self.commands
+                    .push(thread::spawn(move || match invitation.send() {
+                        Ok(()) => format!("  {label} succeeded"),
+                        Err(error) => format!("  {label}: {error:#}"),
+                    }));
+                return Ok(());
             }
         };
-        let mut command = cluster.node(via).launch.command();
-        command.args(arguments).env(
-            "TRELLIS_ADDR",
-            format!("http://{}", cluster.admin_address(via)),
-        );
+        let mut command = cluster.admin_command(via, arguments);
         // A failure of the command is only logged, because a later fault may interrupt it.
         self.commands
             .push(thread::spawn(move || match command.output() {

@@ -5,7 +5,6 @@ use std::{thread, time::Duration};
 use anyhow::{Context as _, Result, bail, ensure};
 use rand::{RngExt, rngs::StdRng};
 use trellis_checker::history::FaultStage;
-use trellis_testkit::admin::http_request;
 
 use super::{InjectedFault, Nemesis, OneShotNemesis, disk_space::LOW_FREE_BYTES};
 use crate::cluster::{Cluster, LinkSettings, READY_TIMEOUT, node_name, wait_until};
@@ -244,9 +243,10 @@ impl OneShotNemesis for KillDuringSnapshot {
         let mut nodes = Vec::new();
         for _ in 0..3 {
             let node = cluster.wait_for_leader()?;
-            let admin = cluster.node(node).launch.admin;
+            let admin = cluster.admin_port(node);
             let request = thread::spawn(move || {
-                http_request(admin, "POST", "/v1/snapshot", "{}", SNAPSHOT_TIMEOUT)
+                admin
+                    .request("POST", "/v1/snapshot", "{}", SNAPSHOT_TIMEOUT)
                     .map(|response| response.status)
             });
             thread::sleep(Duration::from_millis(random.random_range(0..60)));

@@ -31,7 +31,7 @@ const TOUCHES_NEITHER: &[(&str, &str)] = &[
     ("webhooks", "set list remove rotate-secret"),
     ("schedules", "create list pause resume run remove"),
     ("outgoing", "show pause resume"),
-    ("member", "list transfer-leader"),
+    ("member", "list transfer-leader trust"),
     ("group", "list"),
     ("upgrade", "check finish"),
     ("token", "create list revoke"),

@@ -63,6 +63,7 @@ fn the_nightly_backup_covers_a_shard_that_is_added_later() {
         let add = Procedure::read("add-a-shard")
             .with("HOST", &second.host())
             .with("PATTERN", "b");
+        second.trust(&first);
         first.run(&add.command("trellis group add"));
         first.repeat(&add.command("tubes place"));
         jobs.put_each_state(&first, "b");

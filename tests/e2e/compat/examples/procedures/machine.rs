@@ -188,6 +188,18 @@ impl Machine {
         self.run("systemctl stop trellis");
     }
 
+    /// Runs `member add` for the node of `other`, which may still be starting.
+    #[track_caller]
+    pub(super) fn add_member(&self, other: &Machine) {
+        self.repeat(&format!("trellis member add {}:11301", other.host()));
+    }
+
+    /// Lets the cluster of `shard_0` make this machine's cluster one of its shards.
+    #[track_caller]
+    pub(super) fn trust(&self, shard_0: &Machine) {
+        self.run(&format!("trellis member trust {}:11301", shard_0.host()));
+    }
+
     #[track_caller]
     pub(super) fn wait_until_ready(&self) {
         self.run("trellis health --wait 120");
@@ -246,6 +258,7 @@ pub(super) fn cluster<const NODES: usize>(numbers: [u8; NODES]) -> [Machine; NOD
 pub(super) fn two_shards() -> [Machine; 2] {
     let [first] = cluster([1]);
     let [second] = cluster([2]);
+    second.trust(&first);
     first.run("trellis group add 10.0.0.2:11301");
     first.repeat("trellis tubes place 'b*' --group 1");
     [first, second]

@@ -26,6 +26,7 @@ fn a_node_is_replaced_and_removed() {
         let fourth = Machine::new(4);
         fourth.configure_to_join(&first);
         fourth.start();
+        first.add_member(&fourth);
         fourth.wait_for_voters(4);
         let steps = Procedure::read("remove-a-node")
             .with("NAME", &second.name())
@@ -96,6 +97,7 @@ fn a_split_brain_ends_with_the_jobs_of_both_sides() {
             other.run(&steps.command("trellis rebuild"));
             other.configure_to_join(&kept);
             other.start();
+            kept.add_member(&other);
             other.wait_for_voters(2);
             println!("# a second backup does not replace the only copy");
             other.run_refused(&steps.command("backup save"), "exists");

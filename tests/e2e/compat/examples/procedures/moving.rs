@@ -75,7 +75,8 @@ mod nightly {
             first.run(&killed_at("reassigning"));
             first.repeat("! trellis group list | grep 'being placed'");
             second.lose_disk();
-            let [_third] = cluster([3]);
+            let [third] = cluster([3]);
+            third.trust(&first);
             first.repeat("trellis group replace 1 10.0.0.3:11301 --empty");
             first.run_refused(Procedure::read("relocate").script(), "was replaced");
             first.repeat("trellis queues list --json | jq -e '.silent_groups == null'");
