@@ -1,6 +1,6 @@
 //! Steps in which members cannot be found at the addresses that their peers know.
 
-use std::fs;
+use std::{fs, net::Ipv4Addr};
 
 use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
@@ -76,8 +76,10 @@ impl OneShotNemesis for NeverMet {
 
         cluster.kill(replaced)?;
         fs::remove_dir_all(cluster.data_dir(replaced))?;
-        let drop_rule =
-            |ip| ["-s".to_owned(), format!("{ip}"), "-j".into(), "DROP".into()].to_vec();
+        let drop_rule = |ip: Ipv4Addr| -> Vec<String> {
+            let rule = format!("-s {ip} -j DROP");
+            rule.split(' ').map(str::to_owned).collect()
+        };
         let rules: Vec<_> = cluster.peer_ips(moved).into_iter().map(drop_rule).collect();
         let network = cluster.network()?;
         let filter = Filter::install(network, host(replaced), Hook::Input, "apart", &rules)?;
