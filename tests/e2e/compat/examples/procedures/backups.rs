@@ -61,9 +61,10 @@ fn the_nightly_backup_covers_a_shard_that_is_added_later() {
 
         let [second] = cluster([2]);
         let add = Procedure::read("add-a-shard")
+            .with("SHARD0", &first.host())
             .with("HOST", &second.host())
             .with("PATTERN", "b");
-        second.trust(&first);
+        second.run(&add.command("member trust"));
         first.run(&add.command("trellis group add"));
         first.repeat(&add.command("tubes place"));
         jobs.put_each_state(&first, "b");

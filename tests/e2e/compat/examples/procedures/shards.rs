@@ -108,7 +108,8 @@ fn a_lost_shard_is_given_up_but_no_running_one() {
             jobs.put_each_state(&first, "b");
             first.run("mkdir backups && trellis backup save backups --all-groups");
             let [third] = cluster([3]);
-            third.trust(&first);
+            let trust = Procedure::read("give-up-a-shard").with("SHARD0", &first.host());
+            third.run(&trust.command("member trust"));
             let replace = |shard| {
                 let steps = Procedure::read("give-up-a-shard").with("HOST", &third.host());
                 steps.with("N", shard).command("group replace")
