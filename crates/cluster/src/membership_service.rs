@@ -183,8 +183,8 @@ impl MembershipService {
 
     /// Accepts an invitation to join a cluster, unless this node belongs to one.
     ///
-    /// A node that lists no other cannot know who will invite it, so anyone may send its first
-    /// invitation.
+    /// The caller must be admitted, because this node sends its secret to the addresses in the
+    /// invitation. A cluster that expects a member at this node's address accepts that secret.
     pub async fn invite(
         &self,
         request: Request<pb::InviteRequest>,
@@ -207,10 +207,7 @@ impl MembershipService {
                  {name}"
             )),
             _ => {
-                let is_first = context.invited_via.lock().is_empty();
-                if !(is_first && context.bootstrap.is_alone()) {
-                    require_admission(context, caller).await?;
-                }
+                require_admission(context, caller).await?;
                 // Only the latest invitation is kept, so the size of one message bounds this list.
                 *context.invited_via.lock() = request.via;
                 context.bound_or_invited.notify_one();

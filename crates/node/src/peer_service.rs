@@ -12,7 +12,7 @@ use trellis_rpc::{
 use crate::DataPlane;
 
 /// The methods that a caller reaches without being admitted. Their handlers decide what it may do:
-/// read a node's status, and invite an empty node that lists no other.
+/// read a node's status, and learn why the node cannot be invited.
 pub(crate) const OPEN_METHODS: &[&str] = &[
     "/trellis.v1.Peer/Hello",
     "/trellis.v1.Peer/Invite",

@@ -47,11 +47,7 @@ impl AdmissionState {
         listen: SocketAddr,
         network: Arc<dyn Network>,
     ) -> Self {
-        let secret = match stored.secret {
-            Some(secret) if stored.cluster.is_some() => secret,
-            // An unbound node may have sent its secret to a stranger that invited it.
-            _ => NodeSecret(rand::random()),
-        };
+        let secret = stored.secret.unwrap_or_else(|| NodeSecret(rand::random()));
         let anonymous = SharedIdentity::new(Identity {
             cluster: ClusterId::NONE,
             node: NodeId::default(),

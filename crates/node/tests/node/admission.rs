@@ -211,6 +211,39 @@ async fn the_open_methods_change_nothing_without_a_members_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_empty_node_that_lists_no_other_is_invited_only_after_member_trust() {
+    let hosts = Cluster::new(&["n1", "empty"]);
+    let first = start(&hosts, "n1", &[]).await;
+    wait_ready(&first).await;
+    let (first_address, address) = (hosts.address("n1"), hosts.address("empty"));
+
+    // This hello, which anyone can send, keeps the node from forming a cluster of its own.
+    let hello = pb::HelloRequest {
+        cluster: Some(vec![7_u8; 16].into()),
+        expected_member: Some(pb::Member {
+            id: 7,
+            name: "empty".to_owned(),
+            address: address.clone(),
+        }),
+        ..pb::HelloRequest::default()
+    };
+    let mut peer = PeerClient::new(channel(&hosts, "n1", "empty", None));
+    let greeted = wait_until(&first, async || peer.hello(hello.clone()).await.is_ok());
+    let (empty, ()) = tokio::join!(start(&hosts, "empty", &[]), greeted);
+
+    let refusal = first.cluster().add_member(&address).await;
+    let reason = refusal.expect_err("a refusal").reason;
+    let step = format!("`trellis member trust {first_address}`");
+    assert!(reason.contains(&step), "{reason}");
+
+    let trusted = empty.cluster().trust(&first_address).await;
+    trusted.expect("a node responds");
+    let invited = first.cluster().add_member(&address).await;
+    invited.expect("an invitation");
+    wait_until(&empty, async || first.cluster().status().members.len() == 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_becomes_a_shard_only_after_member_trust() {
     let hosts = Cluster::new(&["home", "far"]);
     let home = start(&hosts, "home", &[]).await;
