@@ -109,8 +109,12 @@ pub(crate) async fn search_for_peers(context: Arc<ClusterContext>) {
         dialed_at.retain(|address, _| expected.contains(address));
 
         for address in expected {
+            let is_unused = is_unused_pod(&context, &view, &address);
             let interval = if due.contains(&address) {
                 REDIAL_INTERVAL
+            } else if is_unused {
+                // DNS servers cache a failed lookup, which would delay the pod when it is created.
+                continue;
             } else {
                 REFRESH_INTERVAL
             };
@@ -119,10 +123,21 @@ pub(crate) async fn search_for_peers(context: Arc<ClusterContext>) {
             if may_dial && awaited.insert(address.clone()) {
                 due.remove(&address);
                 dialed_at.insert(address.clone(), time::now());
+                if is_unused {
+                    // A failed lookup would fall back to the IP address of a deleted pod.
+                    admission.network.forget_address(&address);
+                }
                 calls.push(identify(&context, address));
             }
         }
     }
+}
+
+/// Whether `address` is expected only because the StatefulSet could grow, so that its pod probably
+/// does not exist.
+fn is_unused_pod(context: &ClusterContext, view: &LocalView, address: &str) -> bool {
+    let mut listed = view.members.values().chain(&context.bootstrap.join);
+    context.numbered_peers.iter().any(|pod| pod == address) && !listed.any(|other| other == address)
 }
 
 /// Admits the node at `address` and the members of its cluster, and returns the message for the

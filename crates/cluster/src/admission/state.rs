@@ -31,6 +31,7 @@ pub(crate) struct AdmissionState {
     pub(super) table: Mutex<PeerTable>,
     /// Connections that carry no secret, for dialing addresses at which anything may respond.
     pub(super) anonymous: Peers,
+    pub(super) network: Arc<dyn Network>,
     /// The clusters of the unknown callers since the last search.
     pub(super) wanted: Mutex<BTreeSet<Option<ClusterId>>>,
     pub(super) search_requested: Notify,
@@ -58,7 +59,8 @@ impl AdmissionState {
             fingerprint: secret.fingerprint(),
             known: watch::Sender::default(),
             table: Mutex::default(),
-            anonymous: Peers::with_network(anonymous, network),
+            anonymous: Peers::with_network(anonymous, network.clone()),
+            network,
             wanted: Mutex::default(),
             search_requested: Notify::new(),
             named_at: Mutex::new(time::now()),

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fs, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tonic::{Request, client::Grpc};
 use tonic_prost::ProstCodec;
@@ -18,26 +19,50 @@ use trellis_rpc::{
 use trellis_types::limits;
 
 /// Listens only on loopback, although the node believes that its peer port is open to the network.
+/// It resolves no names.
 #[derive(Default)]
-struct Loopback(TcpNetwork);
+struct Loopback {
+    tcp: TcpNetwork,
+    /// The addresses whose cached IP addresses were dropped.
+    forgotten: Mutex<Vec<String>>,
+}
 
 impl Network for Loopback {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<PeerStream>> {
-        self.0.connect(address)
+        if address.parse::<SocketAddr>().is_err() {
+            return Box::pin(async { Err(io::Error::from(io::ErrorKind::NotFound)) });
+        }
+        self.tcp.connect(address)
+    }
+
+    fn forget_address(&self, address: &str) {
+        self.forgotten.lock().push(address.to_owned());
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>> {
         let loopback = SocketAddr::from(([127, 0, 0, 1], address.port()));
-        self.0.listen(loopback)
+        self.tcp.listen(loopback)
     }
 }
 
 /// Starts a node that enforces admission, with the address and the storage of the host `name`.
 async fn start(hosts: &Cluster, name: &str, join: &[&str]) -> Node {
+    start_with(hosts, name, Arc::default(), |settings| {
+        settings.join = join.iter().map(|via| hosts.address(via)).collect();
+    })
+    .await
+}
+
+async fn start_with(
+    hosts: &Cluster,
+    name: &str,
+    network: Arc<Loopback>,
+    configure: impl FnOnce(&mut MemberSettings),
+) -> Node {
     let dir = hosts.dir(name);
     let address = hosts.address(name);
     let port = address.parse::<SocketAddr>().expect("an address").port();
-    let parts = BootParts {
+    let mut parts = BootParts {
         identity: dir.identity.clone(),
         log: dir.log.clone(),
         state: dir.state.clone(),
@@ -49,7 +74,7 @@ async fn start(hosts: &Cluster, name: &str, join: &[&str]) -> Node {
             listen: SocketAddr::from(([0, 0, 0, 0], port)),
             address,
             initial_members: Vec::new(),
-            join: join.iter().map(|via| hosts.address(via)).collect(),
+            join: Vec::new(),
             rejoin: false,
             disk_threshold: DiskThreshold::default(),
             jobs_max: limits::JOBS_MAX_DEFAULT,
@@ -59,8 +84,9 @@ async fn start(hosts: &Cluster, name: &str, join: &[&str]) -> Node {
         },
         version: hosts.version.to_owned(),
     };
+    configure(&mut parts.members);
     let environment = Environment {
-        network: Arc::new(Loopback::default()),
+        network,
         ..Environment::default()
     };
     let node = boot_with(environment, parts).await;
@@ -241,6 +267,26 @@ async fn an_empty_node_that_lists_no_other_is_invited_only_after_member_trust() 
     let invited = first.cluster().add_member(&address).await;
     invited.expect("an invitation");
     wait_until(&empty, async || first.cluster().status().members.len() == 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_that_is_no_member_is_resolved_afresh_when_an_unknown_node_calls() {
+    let hosts = Cluster::new(&["q-0"]);
+    let network = Arc::new(Loopback::default());
+    let pod = start_with(&hosts, "q-0", network.clone(), |settings| {
+        settings.address = "q-0.peers:1".to_owned();
+        settings.rejoin = true;
+    })
+    .await;
+    wait_ready(&pod).await;
+    let is_resolved = || {
+        let forgotten = network.forgotten.lock();
+        forgotten.iter().any(|address| address == "q-3.peers:1")
+    };
+    assert!(!is_resolved());
+
+    assert!(is_refused(channel(&hosts, "q-0", "q-0", None), "Link/Probe").await);
+    wait_until(&pod, async || is_resolved()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
