@@ -190,8 +190,6 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
       await button(page, 'Cancel').click();
 
       await callApi('PATCH', '/queues/f-aged', { history_s: null });
-      // Expired jobs must be found although their queue needs no attention.
-      await page.route(/needs_attention=true/, (route) => route.fulfill({ json: { queues: [] } }));
       await page.goto(nodes[0]);
       await page.locator('.tile:not(.bad)', { hasText: 'expired failed jobs' }).click();
       const notice = page.locator('.health.neutral', { hasText: '1 failed job of f-aged expired' });

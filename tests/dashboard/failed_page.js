@@ -86,11 +86,39 @@ function failedPageTests(browserTest, nodes, beanstalkd) {
 
       await deadLetter('l-gone');
       await callApi('DELETE', '/queues/l-gone');
-      await page.getByText('Not listed: 1 dead letter of other or deleted queues.').waitFor();
+      await page
+        .locator('.health', { hasText: 'have been deleted' })
+        .getByRole('link', { name: 'l-gone-dlq' })
+        .waitFor();
       assert.equal(await nothing(page).count(), 0);
       await mark(page).waitFor();
     },
   );
+
+  browserTest('the Failed page names every tube with unrecorded failures, on any page of the list', async (page) => {
+    for (const tube of ['m-first', 'm-paused']) {
+      const id = await putJob(tube, 'x');
+      await assert.rejects(callApi('POST', `/queues/${tube}/messages/${id}/report`, { error: 'broken' }));
+    }
+    await callApi('POST', '/queues/m-paused/pause');
+    await page.route(/has_failures/, (route) => route.continue({ url: `${route.request().url()}&prefix=m-&limit=1` }));
+    await page.goto(`${nodes[0]}/#/failed`);
+    for (const tube of ['m-first', 'm-paused']) await page.getByText(`trellis tubes convert ${tube}`).waitFor();
+  });
+
+  browserTest('Find leads to a dead letter whose source has been deleted', async (page) => {
+    const id = `msg_${await deadLetter('n-gone')}`;
+    await callApi('DELETE', '/queues/n-gone');
+    await showOnlyQueues(page, 'n-');
+    await page.goto(`${nodes[0]}/#/find?q=mailbox`);
+    await page.getByRole('link', { name: id, exact: true }).click();
+    await page.getByRole('heading', { name: 'n-gone-dlq' }).waitFor();
+    await page.getByRole('button', { name: 'Edit and send…' }).click();
+    await page
+      .getByRole('dialog')
+      .getByText(/n-gone.* does not exist/)
+      .waitFor();
+  });
 }
 
 module.exports = { failedPageTests };

@@ -67,19 +67,54 @@ function oddInputTests(browserTest, nodes, beanstalkd) {
     );
   });
 
-  browserTest('removing a schedule keeps a shared queue, and accepts one that is gone', async (page) => {
-    const at = '2099-01-01T09:00:30Z';
-    const common = { at, priority: 1, missed: 'once', paused: false, next: [at], body: 1 };
-    const schedules = ['o-shared', 'o-gone'].map((name) => ({ ...common, name, queue: `schedule/${name}` }));
-    const queue = { ready: 0, delayed: 1, in_flight: 0, buried: 0 };
-    await page.route('**/v1/schedules?*', (route) => route.fulfill({ json: { schedules } }));
-    await page.route('**/v1/schedules/o-*', (route) => route.fulfill({ json: {} }));
-    await page.route(/schedule%2Fo-\w+$/, (route) => route.fulfill({ json: queue }));
-    await page.route(/o-shared\/schedules$/, (route) => route.fulfill({ json: { count: 1, names: ['other'] } }));
+  browserTest('an edited copy keeps its line breaks, and a body that cannot be edited is explained', async (page) => {
+    for (const [tube, original, copy, reason] of [
+      ['o-crlf', '{"to":"ann",\r\n"n":1.10}\r\n', '{"to":"bob",\r\n"n":1.10}\r\n'],
+      ['o-mixed', 'ann\r\n\n', 'ann\r\n\n', 'it mixes kinds of line breaks'],
+      ['o-binary', 'ann\xff', 'ann\xff', 'it is not UTF-8 text'],
+    ]) {
+      const { id } = await callApi('POST', `/queues/${tube}/put`, { body_base64: btoa(original) });
+      await page.goto(`${nodes[0]}/#/messages/${id}`);
+      await page.getByRole('heading', { name: id }).waitFor();
+      await button(page, 'Edit and send…').click();
+      const field = page.getByRole('dialog').getByLabel(/^Body/);
+      if (reason) await page.getByText(reason).waitFor();
+      else await field.fill((await field.inputValue()).replace('ann', 'bob'));
+      await button(page, 'Send').click();
+      await page.getByRole('dialog').waitFor({ state: 'detached' });
+      const { messages } = await callApi('GET', `/queues/${tube}/messages?state=ready&encoding=base64`);
+      assert.deepEqual(
+        messages.map((/** @type {any} */ job) => atob(job.body_base64)),
+        [original, copy],
+      );
+    }
+  });
+
+  browserTest('a download says which jobs it lacks', async (page) => {
+    const [kept, gone] = [await putJob('o-saved', '1\n'), await putJob('o-saved', '2')];
+    await page.goto(`${nodes[0]}/#/queues/o-saved/messages`);
+    await page.getByLabel('Select all on this page').check();
+    await sendCommands(beanstalkd, `delete ${gone}\r\n`, 1);
+    const [file] = await Promise.all([page.waitForEvent('download'), button(page, 'Download').click()]);
+    const { messages } = JSON.parse(readFileSync(await file.path(), 'utf8'));
+    assert.deepEqual(
+      messages.map((/** @type {any} */ job) => [job.id, atob(job.body_base64)]),
+      [[`msg_${kept}`, '1\n']],
+    );
+    await page.getByRole('dialog', { name: 'The file is incomplete' }).getByText(`msg_${gone}`).waitFor();
+  });
+
+  browserTest('removing a schedule deletes its runs, unless another schedule shares their queue', async (page) => {
+    for (const name of ['o-shared', 'o-alone']) {
+      await callApi('PUT', `/schedules/${name}`, { cron: '0 0 29 2 *', url: 'http://127.0.0.1:1/' });
+      await callApi('POST', `/queues/schedule%2F${name}/pause`);
+      await callApi('POST', `/schedules/${name}/run`);
+    }
+    await callApi('PUT', '/schedules/o-other', { cron: '0 0 29 2 *', queue: 'schedule/o-shared' });
     await page.goto(`${nodes[0]}/#/schedules`);
     for (const [name, result] of [
       ['o-shared', ', but not its runs: another schedule sends to their queue'],
-      ['o-gone', ''],
+      ['o-alone', ''],
     ]) {
       await button(page, `Remove… ${name}`).click();
       const dialog = page.getByRole('dialog', { name: `Remove ${name}` });
@@ -87,6 +122,12 @@ function oddInputTests(browserTest, nodes, beanstalkd) {
       await dialog.getByRole('button', { name: 'Remove', exact: true }).click();
       await page.getByText(`Removed ${name}${result}`, { exact: true }).waitFor();
     }
+    const { queues } = await callApi('GET', '/queues?prefix=schedule/o-');
+    assert.deepEqual(
+      queues.map((/** @type {any} */ queue) => [queue.name, queue.ready]),
+      [['schedule/o-shared', 1]],
+    );
+    await callApi('DELETE', '/schedules/o-other');
   });
 
   browserTest('editing a schedule keeps its exact body and time', async (page) => {
@@ -99,7 +140,7 @@ function oddInputTests(browserTest, nodes, beanstalkd) {
       { ...common, name: 'o-compact', body: { a: [1] } },
     ];
     await page.route('**/v1/schedules?*', (route) => route.fulfill({ json: { schedules } }));
-    await page.route('**/v1/schedules/o-*', (route) => route.fulfill({ json: {} }));
+    for (const json of schedules) await page.route(`**/v1/schedules/${json.name}`, (route) => route.fulfill({ json }));
     await page.goto(`${nodes[0]}/#/schedules`);
     for (const [name, body, suffix] of [
       ['o-half', HALF_PAIR],
@@ -113,7 +154,7 @@ function oddInputTests(browserTest, nodes, beanstalkd) {
       const field = dialog.getByLabel('Job body');
       if (suffix) await field.fill((await field.inputValue()) + suffix);
       const [request] = await Promise.all([
-        page.waitForRequest(`**/v1/schedules/${name}`),
+        page.waitForRequest((its) => its.method() === 'PUT' && its.url().endsWith(name)),
         button(page, 'Save').click(),
       ]);
       const expected = `{"body":${body}${suffix ?? ''},"at":"${at}",`;

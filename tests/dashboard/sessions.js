@@ -27,6 +27,8 @@ function sessionTests(browserTest, nodes) {
       await page.keyboard.press('Enter');
     };
     await page.goto(nodes[0]);
+    await page.getByLabel('API token').fill('“trl_1_viewer”');
+    await page.locator('input:invalid').waitFor();
     await signIn();
     const second = await openTab();
     await second.locator('.queues').waitFor();
@@ -60,6 +62,7 @@ function sessionTests(browserTest, nodes) {
       assert.equal(code, isOutage ? 'unanswered' : 'sign_in_ended');
       await page.locator('.trouble', { hasText: isOutage ? 'not responding' : 'Your sign-in has ended' }).waitFor();
     }
+    await page.locator('.queues').waitFor({ state: 'detached' });
   });
 }
 

@@ -42,6 +42,11 @@ export class Problem extends Error {
     /** The remaining messages after a partial success. */
     this.selection = data.selection ?? '';
   }
+
+  /** Whether the request would fail again, unlike one that met an outage. */
+  get isRefusal() {
+    return ['name', 'sign_in_ended'].includes(this.code) || (this.status >= 400 && this.status < 429);
+  }
 }
 
 /** @param {unknown} error */
@@ -76,7 +81,7 @@ export function at(texts, ...parts) {
  * @param {string} path
  */
 function permissionFor(method, path) {
-  if (method === 'PATCH' || path.endsWith('/actions') || path.endsWith('/preview')) return undefined;
+  if (method === 'PATCH' || /\/(actions|preview|copy)$/.test(path)) return undefined;
   const right = method === 'GET' ? 'read' : path.endsWith('/messages') ? 'produce' : 'admin';
   const [, group, queue] = path.split(/[/?]/);
   return `${right} ${group === 'queues' ? (queue ?? '') : '*'}`;
@@ -90,15 +95,18 @@ function permissionFor(method, path) {
  * @property {AbortSignal} [signal]
  * @property {number} [bodies] The JSON depth of messages in the response.
  * @property {number} [patience] A timeout in ms, after which the node counts as down.
+ * @property {boolean} [isRead] Whether the request changes nothing.
  */
 
 /**
+ * Pages read with `get`, and write through `action.js`.
  * @param {string} method
  * @param {string} path Relative to `/v1`.
  * @param {Options} [options]
  * @returns {Promise<any>}
  */
-export async function request(method, path, { json, text, headers = {}, signal: stop, bodies = 0, patience } = {}) {
+export async function request(method, path, { headers = {}, ...options } = {}) {
+  const { json, text, signal: stop, bodies = 0, patience, isRead } = options;
   const body = text ?? (json === undefined ? undefined : JSON.stringify(json));
   if (body !== undefined) headers = { ...headers, 'content-type': 'application/json' };
   const sentToken = token.value;
@@ -120,7 +128,7 @@ export async function request(method, path, { json, text, headers = {}, signal: 
     data = await response.text();
   } catch {
     if (!stop?.aborted && (!timeout.aborted || patience)) downSince.value ||= Date.now();
-    throw unanswered(method);
+    throw unanswered(isRead);
   }
   const isApi = isFromApi(response, data);
   hasSignInEnded.value = !isApi && isChallenge(response);
@@ -131,7 +139,7 @@ export async function request(method, path, { json, text, headers = {}, signal: 
   if (!isApi) {
     // A proxy responded in place of an unreachable node.
     downSince.value ||= Date.now();
-    throw unanswered(method);
+    throw unanswered(isRead);
   }
   downSince.value = 0;
   const date = Date.parse(response.headers.get('date') ?? '');
@@ -162,20 +170,18 @@ function isFromApi({ ok, status, headers }, body) {
 /** A sign-in proxy redirects a request, refuses it, or serves its form. @param {Response} response */
 const isChallenge = ({ type, status }) => type === 'opaqueredirect' || [200, 401, 403].includes(status);
 
+/** @param {string} path @param {Options} [options] */
+export const get = (path, options) => request('GET', path, { ...options, isRead: true });
+
 /**
  * A GET that needs read permission on all queues. It is not repeated after a 403.
  * @param {string} path
  * @param {Options} options
  */
-export const getGlobal = async (path, options) => (may('read', '*') ? request('GET', path, options) : undefined);
+export const getGlobal = async (path, options) => (may('read', '*') ? get(path, options) : undefined);
 
-/** @param {string} method */
-function unanswered(method) {
-  const detail = method === 'GET' ? '' : 'The request may have taken effect. Check before you retry.';
+/** @param {boolean} [isRead] */
+function unanswered(isRead) {
+  const detail = isRead ? '' : 'The request may have taken effect. Check before you retry.';
   return new Problem({ code: 'unanswered', title: 'This node is not responding', detail });
-}
-
-export function idempotencyKey() {
-  // `randomUUID` requires HTTPS.
-  return Array.from(crypto.getRandomValues(new Uint32Array(4)), (word) => word.toString(36)).join('-');
 }

@@ -1,10 +1,10 @@
 // The application shell: navigation, sign-in and node status banners.
 
-import { request, getGlobal, problemOf, downSince, hasSignInEnded } from './api.js';
+import { getGlobal, problemOf, downSince, hasSignInEnded } from './api.js';
 import './focus.js';
-import { live, useLive } from './live.js';
+import { live, staleFor, useLive } from './live.js';
 import { clusterName, otherNodes } from './nodes.js';
-import { Act, Fault, Field, ManualLink, notice, notify, withCode } from './parts.js';
+import { Fault, Field, ManualLink, dialog, notice, withCode } from './parts.js';
 import { Losses, hasFailures, loadActivity } from './pages/activity.js';
 import { clusterConcerns } from './pages/health.js';
 import { OverviewPage } from './pages/overview.js';
@@ -46,6 +46,7 @@ async function loadPages() {
     import('./pages/search.js'),
     import('./pages/failed_queues.js'),
     import('./pages/find.js'),
+    import('./pages/outgoing.js'),
     import('./shortcuts.js'),
   ];
   try {
@@ -63,12 +64,12 @@ function Lazy({ its, title, ...props }) {
   return html`<h1>${title}</h1><${Fault} problem=${loadError.value} again=${() => location.reload()} />`;
 }
 
-/** @param {{cluster?: Cluster, activity?: import('./pages/activity.js').Activity, isStale: boolean}} props */
-function Page({ cluster, activity, isStale }) {
+/** @param {{cluster?: Cluster, problem?: import('./api.js').Problem, activity?: import('./pages/activity.js').Activity}} props `problem` concerns `cluster`. */
+function Page({ cluster, problem, activity }) {
   const [page, ...rest] = route.value.path;
   const [name] = rest;
   if (page === undefined)
-    return html`<${OverviewPage} activity=${activity} cluster=${cluster} isClusterStale=${isStale} Names=${lazyPages.value.JobNames} />`;
+    return html`<${OverviewPage} activity=${activity} cluster=${cluster} isClusterStale=${Boolean(problem)} Names=${lazyPages.value.JobNames} />`;
   if (page === 'failed') return html`<${Lazy} its="FailedQueuesPage" title="Failed jobs" />`;
   if (page === 'find') return html`<${Lazy} its="FindPage" title="Find" cluster=${cluster} />`;
   if (page === 'search') return html`<${Lazy} its="SearchAllPage" title="Search" cluster=${cluster} />`;
@@ -79,7 +80,8 @@ function Page({ cluster, activity, isStale }) {
     return html`<${Lazy} key=${name} its="MessageByIdPage" title="Job" id=${name} cluster=${cluster} />`;
   if (page === 'busy') return html`<${Lazy} its="BusyPage" title="Running" cluster=${cluster} />`;
   if (page === 'schedules') return html`<${Lazy} its="SchedulesPage" title="Schedules" />`;
-  if (page === 'cluster') return html`<${Lazy} its="ClusterPage" title="Cluster" cluster=${cluster} />`;
+  if (page === 'cluster')
+    return html`<${Lazy} its="ClusterPage" title="Cluster" cluster=${cluster} problem=${problem} />`;
   return html`<h1>Page not found</h1><p><a href=${to(['queues'])}>All queues</a></p>`;
 }
 
@@ -94,11 +96,12 @@ function TokenPage() {
     <form class="narrow" onSubmit=${enter}>
       <${Field} label="API token" hint="The dashboard’s tabs share the token, until you close the last one.">
         <input type="password" required autocomplete="off" autofocus value=${text}
+          pattern="\\s*[!-~]+\\s*" title="A token has only ASCII characters. Remove any quotation marks."
           onInput=${(/** @type {any} */ event) => setText(event.target.value)} />
       <//>
       <button class="first">Sign in</button>
     </form>
-    <p>An administrator can create a token with <code>POST /v1/tokens</code> or <code>trellis token create</code>.</p>`;
+    <p>An administrator can create a token with <code>trellis token create</code>.</p>`;
 }
 
 /** @param {{cluster?: Cluster}} props */
@@ -111,76 +114,34 @@ function Others({ cluster }) {
 
 /** @param {{cluster?: Cluster, problem?: import('./api.js').Problem}} props */
 function Banner({ cluster, problem }) {
-  // Rerender every second to update the outage duration.
-  const [, tick] = useState(0);
-  const since = downSince.value;
-  useEffect(() => {
-    if (!since) return undefined;
-    const timer = setInterval(() => tick((n) => n + 1), 1_000);
-    return () => clearInterval(timer);
-  }, [since]);
-  if (since) {
-    const name = cluster?.node ?? 'This node';
-    const long = span((Date.now() - since) / 1_000);
+  const age = staleFor.value === undefined ? '' : ` Showing data from up to ${span(staleFor.value)} ago.`;
+  if (downSince.value) {
     return html`<div class="trouble bad" role="alert">
-      <strong>${name} is not responding.</strong> Showing data from ${long} ago. <${Others} cluster=${cluster} />
+      <strong>${cluster?.node ?? 'This node'} is not responding.</strong>${age} <${Others} cluster=${cluster} />
     </div>`;
   }
   if (hasSignInEnded.value) {
     return html`<div class="trouble" role="alert">
-      <strong>Your sign-in has ended.</strong> This page is no longer updated.${' '}
+      <strong>Your sign-in has ended.</strong>${' '}
       <button type="button" class="small" onClick=${() => location.reload()}>Reload to sign in</button>
     </div>`;
   }
-  if (!cluster || needsToken.value) return null;
-  if (!cluster.ready) {
+  if (cluster && !cluster.ready) {
     return html`<div class="trouble" role="alert">
-      <strong>${cluster.node} is not ready.</strong> ${withCode(cluster.not_ready.map(sentence).join(' '))}
+      <strong>${cluster.node} is not ready.</strong> ${withCode(cluster.not_ready.map(sentence).join(' '))}${age}
       <${ManualLink} page="docs/operations/troubleshooting.md">Troubleshooting<//> <${Others} cluster=${cluster} />
     </div>`;
   }
-  if (!cluster.leader || problem) {
+  if (cluster && (!cluster.leader || problem)) {
     return html`<div class="trouble" role="alert">
-      <strong>${cluster.leader ? problem?.title : 'A leader election is in progress'}.</strong> No data is lost.
+      <strong>${cluster.leader ? problem?.title : 'A leader election is in progress'}.</strong> No data is lost.${age}
     </div>`;
   }
-  return null;
+  return age && html`<div class="trouble" role="alert"><strong>This page is out of date.</strong>${age}</div>`;
 }
 
-/** A banner shown while webhooks and schedules are paused. */
-function Outgoing() {
-  const { data, again } = useLive(
-    (stop) =>
-      /** @type {Promise<import('./types.js').Outgoing | undefined>} */ (getGlobal('/outgoing', { signal: stop })),
-    'outgoing',
-    { every: 15_000 },
-  );
-  if (!data || data.state === 'on') return null;
-  const resume = async () => {
-    try {
-      const result = /** @type {import('./types.js').Outgoing} */ (await request('POST', '/outgoing/resume'));
-      const missed = (result.silent_groups ?? []).map((shard) => `shard ${shard}`).join(', ');
-      notify(
-        missed
-          ? `Webhooks and schedules may still be paused in ${missed}, which did not respond`
-          : 'Resumed webhooks and schedules',
-      );
-    } catch (error) {
-      notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
-    }
-    again();
-  };
-  return html`<div class="trouble" role="alert">
-    <strong>Webhooks and schedules are paused.</strong> ${
-      data.state === 'restored'
-        ? 'This cluster was restored or recovered. If this is a drill, keep them paused: they would reach the real receivers.'
-        : 'They were paused manually.'
-    } <${Act} kind="small" queue="*" does=${resume}>Resume webhooks and schedules<//>
-  </div>`;
-}
-
-/** @param {{isStale: boolean}} props */
-function LiveButton({ isStale }) {
+function LiveButton() {
+  const isStale = staleFor.value !== undefined || hasSignInEnded.value;
   const outage = downSince.value ? 'Offline' : isStale ? 'Stale' : '';
   return html`<button type="button" class=${outage ? 'small live bad' : 'small live'} aria-pressed=${live.value}
     title=${live.value ? 'Refreshing every 2 s' : 'Automatic refresh is off'}
@@ -193,9 +154,15 @@ function App() {
     'cluster',
     { every: 3_000 },
   );
-  const { data: activity } = useLive(async (stop) => (needsToken.value ? undefined : loadActivity(stop)), 'activity', {
+  const polled = useLive(async (stop) => (needsToken.value ? undefined : loadActivity(stop)), 'activity', {
     every: 5_000,
   });
+  const activity = polled.data;
+  // A proxy may refuse only some requests, so the pages disappear only if it also refuses this one.
+  useEffect(() => void (hasSignInEnded.value && polled.again()), [hasSignInEnded.value]);
+  const isSignedIn = !needsToken.value && polled.problem?.code !== 'sign_in_ended';
+  const { OutgoingBanner } = lazyPages.value;
+  const open = dialog.value;
   const path = route.value.path;
   const at = path[0] === 'find' ? 'search' : (path[0] ?? '');
   useLayoutEffect(() => {
@@ -223,12 +190,16 @@ function App() {
       <span class="node" title="The cluster, and the node serving this page"><strong>${clusterName(data)}</strong> ${data?.node}</span>
       <${ManualLink}>Manual<//>
       ${token.value && html`<button type="button" class="small" onClick=${forgetToken}>Forget token</button>`}
-      <${LiveButton} isStale=${data?.ready === false || hasSignInEnded.value} />
+      <${LiveButton} />
     </header>
     <${Banner} cluster=${data} problem=${problem} />
     <${Losses} activity=${activity} />
-    <${Outgoing} />
-    <main id="main" tabindex="-1">${needsToken.value ? html`<${TokenPage} />` : html`<${Page} cluster=${data} isStale=${Boolean(problem)} activity=${activity} />`}</main>
+    ${isSignedIn && OutgoingBanner && html`<${OutgoingBanner} />`}
+    <main id="main" tabindex="-1">
+      ${needsToken.value && html`<${TokenPage} />`}
+      ${isSignedIn && html`<${Page} cluster=${data} problem=${problem} activity=${activity} />`}
+      ${isSignedIn && open && html`<${open.View} key=${open.key} ...${open.props} />`}
+    </main>
     <div class="said" role="status">${withCode(notice.value)}</div>`;
 }
 
@@ -238,5 +209,15 @@ function skip(/** @type {Event} */ event) {
   document.getElementById('main')?.focus();
 }
 
-render(html`<${App} />`, document.body);
+/** Nothing that was read with one token remains when it is forgotten or refused. */
+function Session() {
+  const key = `${needsToken.value} ${token.value}`;
+  useLayoutEffect(() => {
+    dialog.value = undefined;
+    notice.value = '';
+  }, [key]);
+  return html`<${App} key=${key} />`;
+}
+
+render(html`<${Session} />`, document.body);
 setTimeout(loadPages, 500);

@@ -64,25 +64,6 @@ export function read(json) {
   return value();
 }
 
-/**
- * @param {string} json
- */
-export function spread(json) {
-  /** @type {(value: Value, indent: string) => string} */
-  const write = ({ text, members }, indent) => {
-    if (!members) return text;
-    const end = text === '{' ? '}' : ']';
-    if (members.length === 0) return text + end;
-    const inner = `${indent}  `;
-    const lines = members.map(({ name, value }) => {
-      const begin = name === undefined ? '' : `${JSON.stringify(name)}: `;
-      return inner + begin + write(value, inner);
-    });
-    return `${text}\n${lines.join(',\n')}\n${indent}${end}`;
-  };
-  return write(read(json), '');
-}
-
 /** Characters that are invisible, or that reorder the text around them. */
 const INVISIBLE = /[\p{Cc}\p{Bidi_Control}\u200b\u2028\u2029\ufeff]/gu;
 

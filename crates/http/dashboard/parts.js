@@ -1,14 +1,19 @@
 // Shared components.
 
-import { hasSignInEnded, may, now } from './api.js';
+import { hasSignInEnded, now } from './api.js';
 import { route } from './route.js';
 import { DASH, span } from './text.js';
-import { html, signal, useId, useLayoutEffect, useRef } from './ui.js';
+import { html, signal, useLayoutEffect, useRef } from './ui.js';
 
 /** @typedef {any} Content Anything that Preact can render. */
 
 /** The status notice, which screen readers also announce. */
 export const notice = signal('');
+
+/** The open dialog; see `dialog.js`. */
+export const dialog = signal(
+  /** @type {{View: (props: any) => Content, props: any, key: number} | undefined} */ (undefined),
+);
 
 let timer = 0;
 
@@ -105,67 +110,10 @@ export function QuerySelect({ label, name, options, submits }) {
 }
 
 /**
- * A button that is hidden once the node has denied `needs` on `queue`.
- * @param {{does: () => void, needs?: 'produce' | 'admin', queue?: string, kind?: string, disabled?: boolean, hint?: string,
- *   shortcut?: string, children?: Content}} props
- */
-export function Act({
-  does,
-  needs = 'admin',
-  queue = route.value.path[1] ?? '',
-  kind = '',
-  disabled = false,
-  hint,
-  shortcut,
-  children,
-}) {
-  if (!may(needs, queue)) return null;
-  return html`<button type="button" class=${kind} disabled=${disabled} title=${hint} aria-keyshortcuts=${shortcut} onClick=${does}>${children}</button>`;
-}
-
-/**
- * A modal dialog. Closing it restores the focus.
- * @param {{title: string, close: () => void, busy?: boolean, children?: Content}} props
- */
-export function Dialog({ title, close, busy = false, children }) {
-  const box = useRef(/** @type {HTMLDialogElement | null} */ (null));
-  const id = useId();
-  // The dialog restores the focus only if it closes before it is removed, which a passive effect would not ensure.
-  useLayoutEffect(() => {
-    const dialog = box.current;
-    dialog?.showModal();
-    return () => dialog?.close();
-  }, []);
-  const cancel = (/** @type {Event} */ event) => {
-    event.preventDefault();
-    if (!busy) close();
-  };
-  return html`<dialog ref=${box} aria-labelledby=${id} onCancel=${cancel}>
-    <h2 id=${id}>${title}</h2>
-    ${children}
-  </dialog>`;
-}
-
-/**
  * @param {{label: string, hint?: Content, children?: Content}} props `children` is the input.
  */
 export function Field({ label, hint, children }) {
   return html`<label class="field"><span>${label}</span>${children}${hint && html`<small>${hint}</small>`}</label>`;
-}
-
-/**
- * A group that is collapsed unless it is in use. Only the user closes it again.
- * @param {{title: string, isSet: boolean, children?: Content}} props
- */
-export function Group({ title, isSet, children }) {
-  const wasSet = useRef(isSet);
-  wasSet.current ||= isSet;
-  // The browser cannot point out an invalid field that is hidden.
-  const reveal = (/** @type {any} */ event) => (event.currentTarget.open = true);
-  return html`<details class="group" open=${wasSet.current} onInvalidCapture=${reveal}>
-    <summary>${title}${!isSet && html` <small>not set</small>`}</summary>
-    ${children}
-  </details>`;
 }
 
 /** @param {string} text */

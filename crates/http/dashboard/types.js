@@ -22,6 +22,8 @@
  * @property {{message_id: string, at: string, age_s: number, error: string}} [last_failure]
  * @property {number} [dead]
  * @property {number} [ready_dead_letters]
+ * @property {number} [held_dead_letters] The dead letters of other queues that it holds.
+ * @property {boolean} [unrecorded_failures] Whether a worker has reported a failure that a plain tube cannot record.
  * @property {Status} [status]
  */
 
@@ -31,7 +33,7 @@
 
 /** @typedef {Summary & {version?: number, settings?: Settings, consumer?: Consumer, bytes: number}} Queue */
 
-/** @typedef {{kind: 'pull' | 'url' | 'function', url?: string, stopped?: string, rests_s?: number, outage_grace_s?: number, headers?: string[], secret?: string}} Consumer */
+/** @typedef {{kind: 'pull' | 'url' | 'function', version?: number, url?: string, stopped?: string, rests_s?: number, outage_grace_s?: number, headers?: string[], secret?: string}} Consumer */
 
 /**
  * @typedef {object} Settings
@@ -157,6 +159,7 @@
 /**
  * @typedef {object} Schedule
  * @property {string} name
+ * @property {number} [version]
  * @property {string} [cron]
  * @property {string} [zone]
  * @property {string} [at]
@@ -179,6 +182,10 @@
 /** @typedef {{state: 'on' | 'paused' | 'restored', silent_groups?: number[]}} Outgoing */
 
 /** @typedef {{selection: string, count: number, at_least?: boolean, sample: Message[]}} Selection */
+
+/** @typedef {{reason: string, source?: string, count: number}} Skipped */
+
+/** @typedef {{id?: string, status?: 'new' | 'duplicate' | 'replaced' | 'refused', replaced?: string, code?: string, detail?: string}} Sent */
 
 /** @typedef {{key?: string, jobs: number, first_id: string}} FullKey */
 

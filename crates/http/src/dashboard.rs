@@ -30,13 +30,15 @@ macro_rules! files {
 
 files! {
     "index.html" "style.css" "icon.svg"
-    "api.js" "app.js" "cron.js" "errors.js" "focus.js" "json.js" "live.js" "nodes.js" "outcomes.js"
+    "action.js" "api.js" "app.js" "cron.js" "dialog.js" "errors.js" "focus.js" "json.js" "live.js"
+    "nodes.js" "outcomes.js"
     "parts.js" "route.js" "shortcuts.js" "some.js" "text.js" "token.js" "ui.js" "units.js"
     "pages/activity.js" "pages/arguments.js" "pages/body.js" "pages/busy.js" "pages/causes.js"
     "pages/change.js" "pages/chart.js" "pages/cluster.js" "pages/consumer.js" "pages/destination.js"
     "pages/delete_queue.js" "pages/failed_jobs.js" "pages/failed_queues.js" "pages/find.js"
-    "pages/health.js" "pages/history.js" "pages/keys.js"
+    "pages/group.js" "pages/health.js" "pages/history.js" "pages/keys.js"
     "pages/message.js" "pages/messages.js" "pages/names.js" "pages/new_queue.js" "pages/overview.js"
+    "pages/outgoing.js" "pages/pause.js"
     "pages/percentiles.js" "pages/queue.js" "pages/queue_table.js" "pages/queues.js"
     "pages/resend.js" "pages/resolve.js" "pages/save.js" "pages/scan.js" "pages/schedule.js"
     "pages/schedules.js" "pages/search.js" "pages/send.js" "pages/settings.js"

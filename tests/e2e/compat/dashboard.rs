@@ -1,22 +1,59 @@
-//! Runs the dashboard's browser tests, `tests/dashboard/suite.js`, against three real nodes.
+//! Runs the dashboard's browser tests in `tests/dashboard` against real nodes.
 
-use std::process::{Command, Stdio};
+use std::{
+    process::{Command, Stdio},
+    time::Duration,
+};
 
 use trellis_testkit::{
+    admin::http_request,
     process::{Cluster, Timers},
     repository_path,
 };
 
+/// Allows webhook URLs on loopback.
+const LOCAL_WEBHOOKS: [(&str, &str); 1] = [("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")];
+
 #[test]
 fn the_browser_suite_passes() {
-    // Allow webhook URLs on loopback.
-    let settings = [("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")];
     let cluster = Cluster::builder()
         .timers(Timers::Production)
         .nodes(3)
-        .settings(&settings)
+        .settings(&LOCAL_WEBHOOKS)
         .start();
-    let cluster = cluster.expect("a cluster");
+    run_in_browser("suite.js", &cluster.expect("a cluster"));
+}
+
+#[test]
+fn every_write_does_what_was_confirmed_once() {
+    let cluster = Cluster::builder().settings(&LOCAL_WEBHOOKS).start();
+    run_in_browser("writes.js", &cluster.expect("a node"));
+}
+
+#[test]
+fn the_pages_are_truthful_while_a_shard_fails() {
+    let cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .groups(2)
+        .nodes(3)
+        .settings(&[("TRELLIS_API_AUTH", "remote")])
+        .start()
+        .expect("two shards");
+    let rule = r#"{"pattern":"shop-far*","groups":[1]}"#;
+    let timeout = Duration::from_secs(30);
+    let placed = http_request(
+        cluster.admin_address(0),
+        "POST",
+        "/v1/routing",
+        rule,
+        timeout,
+    );
+    let placed = placed.expect("a response");
+    assert_eq!(placed.status, 200, "{}", placed.body);
+    run_in_browser("outages.js", &cluster);
+}
+
+fn run_in_browser(program: &str, cluster: &Cluster) {
     let join_nodes = |describe: &dyn Fn(u16) -> String| {
         let all: Vec<String> = (0..cluster.nodes()).map(describe).collect();
         all.join(" ")
@@ -24,13 +61,16 @@ fn the_browser_suite_passes() {
     let pid = |node| cluster.pid(node).expect("a process").as_raw_nonzero();
     let output = Command::new("sh")
         .arg(repository_path("tests/dashboard/run.sh"))
-        .arg("suite.js")
+        .arg(program)
         .env(
             "API",
             join_nodes(&|node| cluster.api_address(node).to_string()),
         )
         .env("PIDS", join_nodes(&|node| pid(node).to_string()))
-        .env("BEANSTALKD", cluster.address(1).to_string())
+        .env(
+            "BEANSTALKD",
+            cluster.address(cluster.nodes() / 2).to_string(),
+        )
         .stdin(Stdio::null())
         .output()
         .expect("sh runs");

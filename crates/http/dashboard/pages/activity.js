@@ -1,6 +1,6 @@
 // The last hour across all queues: throughput, failures and lost messages.
 
-import { request, at } from '../api.js';
+import { at, get } from '../api.js';
 import { failedAttemptsLastHour } from '../outcomes.js';
 import { to } from '../route.js';
 import { count } from '../text.js';
@@ -23,8 +23,7 @@ const NAMED_MAX = 3;
  * @param {AbortSignal} signal
  * @returns {Promise<Queues>}
  */
-export const loadTrend = (range, signal) =>
-  request('GET', `/queues?range=${range}&sort=last_failure&limit=20`, { signal });
+export const loadTrend = (range, signal) => get(`/queues?range=${range}&sort=last_failure&limit=20`, { signal });
 
 /**
  * Lists the queues that have failed jobs, most first.
@@ -33,7 +32,7 @@ export const loadTrend = (range, signal) =>
  */
 async function listByFailedJobs(totals, signal) {
   if (!totals.failed_jobs) return [];
-  const { queues } = /** @type {Queues} */ (await request('GET', '/queues?sort=failed_jobs&limit=20', { signal }));
+  const { queues } = /** @type {Queues} */ (await get('/queues?sort=failed_jobs&limit=20', { signal }));
   return queues.filter((queue) => queue.failed_jobs);
 }
 
@@ -50,7 +49,7 @@ export const sum = (series, part) => (series?.steps ?? []).reduce((total, step) 
 /** @param {AbortSignal} signal @returns {Promise<Activity>} */
 export async function loadActivity(signal) {
   /** @type {(query: string) => Promise<Summary[]>} */
-  const list = async (query) => (await request('GET', `/queues?${query}`, { signal })).queues;
+  const list = async (query) => (await get(`/queues?${query}`, { signal })).queues;
   // The second list also has the queues with many failures whose latest one is not among the most recent.
   const [trend, byFailures] = await Promise.all([loadTrend('1h', signal), list('sort=failures&limit=20')]);
   const byFailedJobs = await listByFailedJobs(trend.totals, signal);
@@ -76,7 +75,7 @@ export async function loadActivity(signal) {
     ...expiring.filter((queue) => queue.managed),
   ];
   const inspect = async (/** @type {Summary} */ { name }) => {
-    const series = await request('GET', at`/queues/${name}/observability`, { signal });
+    const series = await get(at`/queues/${name}/observability`, { signal });
     losses.set(name, { name, dropped: sum(series, 'dropped'), expired: sum(series, 'expired') });
   };
   // A queue may have been deleted meanwhile.

@@ -1,6 +1,6 @@
 // A message body as JSON, text or bytes.
 
-import { read, readable, spread } from '../json.js';
+import { read, readable } from '../json.js';
 import { Copy } from '../parts.js';
 import { useShowMore } from '../some.js';
 import { bytes, cut } from '../text.js';
@@ -27,13 +27,6 @@ export function preview(message) {
  * @param {HasBody} source
  */
 export const exactText = ({ body, body_base64: base64 }) => (base64 === undefined ? body : asText(decode(base64)));
-
-/**
- * Returns a JSON body for a form. One in base64 is not indented, because it may be thousands of levels deep.
- * @param {HasBody} [source]
- */
-export const editableText = (source = {}) =>
-  source.body && source.body_base64 === undefined ? spread(source.body) : (exactText(source) ?? '');
 
 /** @param {string} base64 */
 const decode = (base64) => Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));

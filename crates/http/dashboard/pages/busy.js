@@ -1,6 +1,6 @@
 // The in-flight messages of all queues and tubes, longest-running first.
 
-import { request } from '../api.js';
+import { get } from '../api.js';
 import { BriefError } from '../errors.js';
 import { useLive } from '../live.js';
 import { setbacks } from '../outcomes.js';
@@ -29,9 +29,7 @@ export function BusyPage({ cluster }) {
 function InFlight({ cluster }) {
   const { data, problem, again } = useLive(
     (stop) =>
-      /** @type {Promise<import('../types.js').InFlight>} */ (
-        request('GET', `/in-flight?limit=${SHOWN}`, { signal: stop })
-      ),
+      /** @type {Promise<import('../types.js').InFlight>} */ (get(`/in-flight?limit=${SHOWN}`, { signal: stop })),
     'in-flight',
   );
   const messages = data?.messages ?? [];

@@ -1,12 +1,13 @@
 // The dead letters or failed jobs of a queue, counted by the cause of their last error.
 
-import { request, at } from '../api.js';
+import { at, get } from '../api.js';
+import { Act } from '../dialog.js';
 import { useLive } from '../live.js';
-import { Act, Fault, Moment } from '../parts.js';
+import { Fault, Moment } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { capitalize, count } from '../text.js';
-import { html, useEffect, useRef } from '../ui.js';
+import { html, useRef } from '../ui.js';
 
 /** The actions offered for each state. Dead letters are `ready` in a dead-letter queue. */
 const VERBS = { dead: ['retry', 'move', 'delete'], ready: ['redrive', 'move', 'delete'], failed: ['retry', 'dismiss'] };
@@ -25,17 +26,16 @@ const CAUSES_SHOWN = matchMedia('(max-width: 700px)').matches ? 2 : 5;
  * @param {keyof VERBS} props.state
  * @param {number} [props.total] The number of messages. Causes are not reloaded until it or `failedAt` changes.
  * @param {string} [props.failedAt] The time of the queue's latest failure.
- * @param {number} props.changes The number of user actions so far. Each one triggers a reload.
  * @param {(verb: string, filter: Record<string, string>) => void} props.act
  * @param {boolean} [props.isNested] Whether to omit the heading, because the parent shows one.
  */
-export function Causes({ name, state, total, failedAt, changes, act, isNested }) {
+export function Causes({ name, state, total, failedAt, act, isNested }) {
   const isFailed = state === 'failed';
   const path = isFailed ? at`/queues/${name}/failed-jobs/causes` : at`/queues/${name}/causes?state=${state}`;
   const counted = useRef(-1);
   const countedUntil = useRef(failedAt);
   const load = async (/** @type {AbortSignal} */ signal) => {
-    const found = /** @type {import('../types.js').Causes} */ (await request('GET', path, { signal }));
+    const found = /** @type {import('../types.js').Causes} */ (await get(path, { signal }));
     counted.current = found.at_least
       ? (total ?? -1)
       : found.causes.reduce((sum, cause) => sum + cause.count, found.other);
@@ -44,7 +44,6 @@ export function Causes({ name, state, total, failedAt, changes, act, isNested })
   };
   const isCurrent = counted.current === total && countedUntil.current === failedAt;
   const { data, problem, again } = useLive(load, path, { every: REFRESH_MS, hold: isCurrent });
-  useEffect(() => void (changes && again()), [changes]);
   const [causes, more] = useShowMore(data?.causes ?? [], CAUSES_SHOWN);
   if (!data?.causes.length) return problem?.status !== 404 && html`<${Fault} problem=${problem} again=${again} />`;
   const link = (/** @type {Record<string, string>} */ filter) =>

@@ -1,12 +1,13 @@
 // The confirmation dialog for bulk actions. An action never affects messages that arrive after the selection was made.
 
-import { request, at, problemOf } from '../api.js';
+import { ActionDialog, preview, useAction, useFields } from '../action.js';
+import { at, get } from '../api.js';
 import { useLive } from '../live.js';
 import { failedAttempts, succeeded } from '../outcomes.js';
-import { Dialog, Fault, Field, dateTime } from '../parts.js';
+import { Field, dateTime } from '../parts.js';
 import { bytes, count, plural, span } from '../text.js';
-import { html, useEffect, useRef, useState } from '../ui.js';
-import { preview } from './body.js';
+import { html, useRef, useState } from '../ui.js';
+import { preview as excerpt } from './body.js';
 import { checkDestination } from './destination.js';
 
 /** @typedef {'retry' | 'redrive' | 'move' | 'delete'} Verb */
@@ -20,6 +21,7 @@ import { checkDestination } from './destination.js';
  * @property {import('../types.js').State} state
  * @property {Message[]} [chosen] The selected messages. The default is all messages in `state` that match `filter`.
  * @property {URLSearchParams} filter
+ * @property {string} [next] The address of the page to show afterwards.
  */
 
 /** @type {Record<Verb, {title: string, past: string}>} */
@@ -49,10 +51,11 @@ function consequence({ verb, state }) {
 export const filterJson = ({ older_s: older, ...rest }) =>
   older === undefined ? rest : { ...rest, older_s: Number(older) };
 
-/** @param {Plan} plan */
-async function select({ queue, state, filter }) {
+/** @param {Plan} plan @param {AbortSignal} signal @returns {Promise<Selection>} */
+async function select({ queue, state, filter, chosen }, signal) {
+  if (chosen) return { selection: '', count: chosen.length, sample: chosen.slice(0, 5) };
   const json = filter.size ? { state, filter: filterJson(Object.fromEntries(filter)) } : { state, all: true };
-  return /** @type {Promise<Selection>} */ (request('POST', at`/queues/${queue}/selections`, { json, bodies: 3 }));
+  return preview('POST', at`/queues/${queue}/selections`, { json, bodies: 3, signal });
 }
 
 /** @type {Record<string, string>} */
@@ -88,7 +91,7 @@ export function Criteria({ filter }) {
 
 /** @param {string} queue @returns {Promise<Stats>} */
 const stats = (queue, /** @type {AbortSignal | undefined} */ stop = undefined) =>
-  request('GET', at`/queues/${queue}/stats`, { signal: stop });
+  get(at`/queues/${queue}/stats`, { signal: stop });
 
 /**
  * Shows how many messages have completed or failed since a retry.
@@ -104,128 +107,129 @@ function Outcome({ queue, before }) {
     <strong>${plural(failed, 'failed attempt')}</strong>. Remaining: ${count(ready + delayed + held)}.</p>`;
 }
 
-/** @param {{plan: Plan, closed: (isChanged: boolean) => void}} props `isChanged` is false after a cancellation. */
-export function Change({ plan, closed }) {
-  const { queue, verb, state, chosen } = plan;
-  const [selection, setSelection] = useState(
-    /** @type {Selection | undefined} */ (
-      chosen && { selection: '', count: chosen.length, sample: chosen.slice(0, 5) }
-    ),
-  );
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  const [step, setStep] = useState(/** @type {'asks' | 'works' | 'over'} */ ('asks'));
-  const [done, setDone] = useState(0);
-  const [typed, setTyped] = useState('');
-  const [to, setTo] = useState('');
-  const [checked, setChecked] = useState({ to: '', warning: '' });
-  const isWarned = checked.to === to && checked.warning !== '';
-  const [before, setBefore] = useState(/** @type {Stats | undefined} */ (undefined));
-  const isStopped = useRef(false);
-  const close = () => closed(step === 'over' || done > 0 || selection?.count === 0);
-  useEffect(() => {
-    if (!chosen) select(plan).then(setSelection, (error) => setProblem(problemOf(error)));
-  }, []);
-  const words = WORDS[verb];
-  const all = selection && `${selection.at_least ? 'at least ' : ''}${plural(selection.count, 'job')}`;
+const CHANGED = 'no longer in the state that was confirmed';
 
-  const execute = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    if (!selection) return;
-    setStep('works');
-    setProblem(undefined);
-    isStopped.current = false;
-    const action = {
-      action: verb,
-      ...(verb === 'move' && { to }),
-      ...(verb === 'delete' && state === 'in_flight' && { in_flight: true }),
-    };
-    const target = chosen ? { ids: chosen.map((message) => message.id) } : { selection: selection.selection };
-    try {
+/** @type {Record<string, (source?: string) => string>} */
+const SKIP_REASONS = {
+  changed: () => CHANGED,
+  other_state: () => CHANGED,
+  not_found: () => 'no longer in this queue',
+  in_flight: () => 'running',
+  in_flight_elsewhere: () => 'running in the dead-letter queue',
+  buried: () => 'buried',
+  not_dead_letter: () => 'not from another queue',
+  source_closed: (source) => `the source queue ${source} is closed. Reopen it in its settings`,
+  source_missing: (source) => `the source queue ${source} does not exist. Create it, or use “Move…”`,
+  in_target: () => 'already in the destination',
+};
+
+/** The reasons for which a repeated request skips what the first one has changed. */
+const REASONS_OF_REPEAT = ['changed', 'other_state', 'not_found'];
+
+/** @param {{skipped: import('../types.js').Skipped[]}} props */
+function SkippedJobs({ skipped }) {
+  const totals = new Map();
+  for (const { reason, source, count: jobs } of skipped) {
+    const text = SKIP_REASONS[reason]?.(source) ?? reason;
+    if (jobs > 0) totals.set(text, (totals.get(text) ?? 0) + jobs);
+  }
+  return [...totals].map(([text, jobs]) => html`<p><strong>Skipped ${plural(jobs, 'job')}:</strong> ${text}.</p>`);
+}
+
+/**
+ * The report of a bulk action. The node cannot repeat the count of a response that was lost.
+ * @param {import('../action.js').Attempt} attempt
+ * @param {string} past The verb.
+ * @param {number} done
+ * @param {import('../parts.js').Content} details
+ */
+export function bulkReport({ wasLost, isStopped }, past, done, details) {
+  const known = done > 0 ? `at least ${plural(done, 'job')}` : 'an unknown number of jobs';
+  return {
+    title: `${past} ${wasLost ? known : plural(done, 'job')}`,
+    content: html`${wasLost && html`<p>A response was lost, so its jobs are not counted.${!isStopped() && ' The action is complete.'}</p>`}
+      ${isStopped() && html`<p>Stopped. Any remaining jobs are unchanged.</p>`}${details}`,
+  };
+}
+
+/** @param {{done: number, total: number}} props */
+export const Progress = ({ done, total }) =>
+  html`<p><progress max=${total} value=${done} aria-label="Progress"></progress> ${count(done)} of ${count(total)}</p>`;
+
+/** @param {Plan} plan */
+export function Change(plan) {
+  const { queue, verb, state, chosen, filter } = plan;
+  const [{ typed, to }, field] = useFields({ typed: '', to: '' });
+  const [checked, setChecked] = useState({ to: '', warning: '' });
+  const [done, setDone] = useState(0);
+  // These outlast an error, so that the user can continue.
+  const progress = useRef(
+    /** @type {{rest?: string, before?: Stats, skipped: import('../types.js').Skipped[]}} */ ({ skipped: [] }),
+  ).current;
+  const words = WORDS[verb];
+  const action = useAction({
+    read: (signal) => select(plan, signal),
+    submit: async (attempt, selected) => {
       if (verb === 'move' && checked.to !== to) {
         const warning = await checkDestination(to);
         setChecked({ to, warning });
-        if (warning || isStopped.current) {
-          setStep('asks');
-          return;
-        }
+        if (warning || attempt.isStopped()) return undefined;
       }
-      if (verb === 'retry' && !before) setBefore(await stats(queue));
-      for (let rest = target, sum = done; ; ) {
-        const result = await request('POST', at`/queues/${queue}/actions`, { json: { ...action, ...rest } });
-        sum += result.done;
+      if (verb === 'retry') progress.before ??= await stats(queue);
+      let sum = done;
+      let page;
+      do {
+        const json = {
+          action: verb,
+          ...(verb === 'move' && { to }),
+          ...(verb === 'delete' && state === 'in_flight' && { in_flight: true }),
+          ...(chosen ? { ids: chosen.map(({ id }) => id), state } : { selection: progress.rest ?? selected.selection }),
+        };
+        page = await attempt.write('POST', at`/queues/${queue}/actions`, { json });
+        progress.rest = page.selection;
+        progress.skipped.push(...(page.skipped ?? []));
+        sum += page.done;
         setDone(sum);
-        if (result.left === 0 || isStopped.current) break;
-        rest = { selection: result.selection };
-        // Save the remaining selection, so that the user can continue after an error.
-        setSelection({ ...selection, selection: result.selection });
-      }
-      setStep('over');
-    } catch (error) {
-      setProblem(problemOf(error));
-      setStep('asks');
-    }
-  };
-
-  if (step === 'over') {
-    const left = selection && !isStopped.current ? selection.count - done : 0;
-    // The new key remounts the dialog, so that its button gets the focus.
-    return html`<${Dialog} key="over" title=${`${words.past} ${plural(done, 'job')}`} close=${close}>
-      ${left > 0 && html`<p>Skipped ${plural(left, 'job')} that had changed or did not qualify.</p>`}
-      ${isStopped.current && html`<p>Stopped. The remaining jobs are unchanged.</p>`}
-      ${before && html`<${Outcome} queue=${queue} before=${before} />`}
-      <div class="buttons"><button type="button" class="first" autofocus onClick=${close}>Close</button></div>
+      } while (page.left > 0 && !attempt.isStopped());
+      // The node does not report the messages that have left the selection.
+      const unreported = progress.skipped.reduce((rest, part) => rest - part.count, selected.count - sum);
+      const skipped = [...progress.skipped, { reason: 'changed', count: page.left > 0 ? 0 : unreported }].filter(
+        ({ reason }) => !attempt.wasLost || !REASONS_OF_REPEAT.includes(reason),
+      );
+      const details = html`<${SkippedJobs} skipped=${skipped} />${progress.before && html`<${Outcome} queue=${queue} before=${progress.before} />`}`;
+      return { report: bulkReport(attempt, words.past, sum, details), next: plan.next };
+    },
+  });
+  const selection = action.subject;
+  const all = selection ? `${selection.at_least ? 'at least ' : ''}${plural(selection.count, 'job')}` : 'jobs';
+  const title = `${words.title} ${all} in ${queue}`;
+  const mayMatchFewer = !chosen && (filter.has('text') || filter.has('name'));
+  const caveat =
+    mayMatchFewer &&
+    html`<p>This action matches only full job names and the stored body. The list also matches short names and decoded
+      arguments, such as User#3. To act on those jobs, select them in the list.</p>`;
+  if (selection?.count === 0 && !selection.at_least) {
+    return html`<${ActionDialog} action=${action} title=${title}>
+      ${caveat}<p>${mayMatchFewer ? 'This action matches no jobs.' : 'No matching jobs remain.'}</p>
     <//>`;
   }
-  const mayMatchFewer = !chosen && (plan.filter.has('text') || plan.filter.has('name'));
-  const isConfirmed = verb !== 'delete' || chosen || typed === queue;
-  return html`<${Dialog} title=${all ? `${words.title} ${all} in ${queue}` : 'Counting…'} close=${close} busy=${step === 'works'}>
-    ${
-      mayMatchFewer &&
-      html`<p>This action matches only full job names and the stored body. The list also matches short names and decoded
-      arguments, such as User#3. To act on those jobs, select them in the list.</p>`
-    }
-    ${
-      selection?.count === 0 && !selection.at_least
-        ? html`<p>${mayMatchFewer ? 'This action matches no jobs.' : 'No matching jobs remain.'}</p>
-          <div class="buttons"><button type="button" class="first" onClick=${close}>Close</button></div>`
-        : html`<form onSubmit=${execute}>
-          ${!chosen && html`<${Criteria} filter=${plan.filter} />`}
-          <p>${consequence(plan)}</p>
-          ${['retry', 'redrive'].includes(verb) && html`<p class="quiet">Deadlines are not checked. Laravel fails a job whose retryUntil has passed; php artisan queue:retry then renews it.</p>`}
-          <ul class="sample">
-            ${selection?.sample.map((message) => html`<li key=${message.id}>${message.name} ${message.id} <code class="body">${preview(message) ?? bytes(message.body_bytes)}</code></li>`)}
-            ${selection && selection.count > selection.sample.length && html`<li>and ${count(selection.count - selection.sample.length)} more</li>`}
-          </ul>
-          ${
-            verb === 'move' &&
-            html`<${Field} label="Destination queue">
-            <input required autofocus value=${to} onInput=${(/** @type {any} */ event) => setTo(event.target.value)} />
-          <//>`
-          }
-          ${
-            verb === 'delete' &&
-            !chosen &&
-            html`<${Field} label=${`Type ${queue} to confirm`}>
-            <input required autofocus autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} />
-          <//>`
-          }
-          ${
-            (step === 'works' || done > 0) &&
-            html`<p><progress max=${selection?.count} value=${done} aria-label="Progress"></progress> ${count(done)} of ${all}</p>`
-          }
-          ${isWarned && html`<p class="health warn" role="alert">${checked.warning}</p>`}
-          <${Fault} problem=${problem} />
-          <div class="buttons">
-            ${
-              step === 'works'
-                ? html`<button type="button" onClick=${() => (isStopped.current = true)}>Stop</button>`
-                : html`<button type="button" onClick=${close}>Cancel</button>
-                  <button class=${verb === 'delete' ? 'danger' : 'first'} disabled=${!selection || !isConfirmed}>
-                    ${done > 0 ? 'Continue' : isWarned ? 'Move anyway' : `${words.title} ${all ?? ''}`}
-                  </button>`
-            }
-          </div>
-        </form>`
-    }
+  const isWarned = checked.to === to && checked.warning !== '';
+  const needsName = verb === 'delete' && !chosen;
+  const hasStarted = done > 0 || action.wasLost;
+  const label = hasStarted && !action.isBusy ? 'Continue' : isWarned ? 'Move anyway' : `${words.title} ${all}`;
+  return html`<${ActionDialog} action=${action} title=${title} label=${label} kind=${verb === 'delete' ? 'danger' : 'first'}
+    disabled=${needsName && typed !== queue} canStop>
+    ${caveat}
+    ${!chosen && html`<${Criteria} filter=${filter} />`}
+    <p>${consequence(plan)}</p>
+    ${['retry', 'redrive'].includes(verb) && html`<p class="quiet">Deadlines are not checked. Laravel fails a job whose retryUntil has passed; php artisan queue:retry then renews it.</p>`}
+    <ul class="sample">
+      ${selection?.sample.map((message) => html`<li key=${message.id}>${message.name} ${message.id} <code class="body">${excerpt(message) ?? bytes(message.body_bytes)}</code></li>`)}
+      ${selection && selection.count > selection.sample.length && html`<li>and ${count(selection.count - selection.sample.length)} more</li>`}
+    </ul>
+    ${verb === 'move' && html`<${Field} label="Destination queue"><input required autofocus ...${field('to')} /><//>`}
+    ${needsName && html`<${Field} label=${`Type ${queue} to confirm`}><input required autofocus autocomplete="off" ...${field('typed')} /><//>`}
+    ${done > 0 && html`<${Progress} done=${done} total=${selection?.count} />`}
+    ${isWarned && html`<p class="health warn" role="alert">${checked.warning}</p>`}
   <//>`;
 }

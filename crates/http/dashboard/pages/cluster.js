@@ -1,7 +1,8 @@
 // The cluster page: node health and recovery advice.
 
+import { may } from '../api.js';
 import { clusterName, otherNodes } from '../nodes.js';
-import { Command, withCode } from '../parts.js';
+import { Command, Empty, Fault, ManualLink, withCode } from '../parts.js';
 import { DASH, bytes, count, sentence } from '../text.js';
 import { html } from '../ui.js';
 import { describeMemory, isMemoryLow, memberProblem, warningConcerns, whyUnknown } from './health.js';
@@ -10,9 +11,13 @@ import { describeMemory, isMemoryLow, memberProblem, warningConcerns, whyUnknown
 /** @typedef {import('../types.js').Cluster} Cluster */
 /** @typedef {import('../types.js').Member} Member */
 
-/** @param {{cluster?: Cluster}} props */
-export function ClusterPage({ cluster }) {
-  if (!cluster) return html`<h1>Cluster</h1>`;
+/** @param {{cluster?: Cluster, problem?: import('../api.js').Problem}} props */
+export function ClusterPage({ cluster, problem }) {
+  if (!may('read', '*')) {
+    return html`<h1>Cluster</h1>
+      <${Empty}>Only a token that may read all queues can see the nodes. If your queues are unavailable, ask the cluster’s operator.<//>`;
+  }
+  if (!cluster) return html`<h1>Cluster</h1><${Fault} problem=${problem} />`;
   const { groups: shards } = cluster;
   const name =
     clusterName(cluster) ?? (cluster.name && html`ID ${cluster.name}. Set <code>cluster_name</code> to name it.`);
@@ -58,11 +63,13 @@ function Tolerance({ assessment }) {
   return html`<p class="health warn">No failure tolerance: if another node fails, the queues may become unavailable.${caveat}</p>`;
 }
 
-/** The nodes of one shard. @param {{shard: {members: Member[], assessment?: Assessment}, cluster: Cluster}} props */
-function Nodes({ shard: { members, assessment }, cluster }) {
+/** The nodes of one shard. @param {{shard: {members: Member[], leader: string | null, assessment?: Assessment}, cluster: Cluster}} props */
+function Nodes({ shard: { members, leader, assessment }, cluster }) {
   const links = new Map(otherNodes(cluster).map(({ name, href }) => [name, href]));
   const sorted = members.toSorted((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
   const absent = members.filter((member) => !member.present && !member.activity);
+  const voters = members.filter((member) => member.voter);
+  const hasMajority = Boolean(leader) && 2 * voters.filter((member) => member.present).length > voters.length;
   return html`<${Tolerance} assessment=${assessment} />
     ${warningConcerns(assessment).map(({ name, tag, detail }) => html`<p><span class="tag warn">${tag}</span> <b>${name}</b>: ${withCode(detail)}</p>`)}
     <table class="list">
@@ -74,7 +81,7 @@ function Nodes({ shard: { members, assessment }, cluster }) {
       </thead>
       <tbody>${sorted.map((member) => html`<${Row} key=${member.id} member=${member} assessment=${assessment} cluster=${cluster} href=${links.get(member.name)} />`)}</tbody>
     </table>
-    ${absent.length > 0 && html`<${Advice} absent=${absent} />`}`;
+    ${absent.length > 0 && html`<${Advice} absent=${absent} hasMajority=${hasMajority} />`}`;
 }
 
 /** @param {{member: Member, assessment?: Assessment, cluster: Cluster, href?: string}} props */
@@ -82,7 +89,7 @@ function Row({ member, assessment, cluster, href }) {
   const { name, disk } = member;
   const role = member.leader ? 'leader' : member.voter ? 'follower' : 'learner (non-voting)';
   const problem = memberProblem(member, assessment);
-  const free = disk && disk.total > 0 ? `${bytes(disk.free)} of ${bytes(disk.total)}` : DASH;
+  const free = member.present && disk && disk.total > 0 ? `${bytes(disk.free)} of ${bytes(disk.total)}` : DASH;
   return html`<tr>
     <th scope="row">
       ${href ? html`<a href=${href} title="Open this page on that node">${name}</a>` : name}
@@ -95,8 +102,13 @@ function Row({ member, assessment, cluster, href }) {
   </tr>`;
 }
 
-/** @param {{absent: Member[]}} props */
-function Advice({ absent }) {
+/** @param {{absent: Member[], hasMajority: boolean}} props */
+function Advice({ absent, hasMajority }) {
+  if (!hasMajority) {
+    return html`<h2>What to do</h2>
+      <p>Restart the unreachable nodes with their data, or restore the network between them. Until a majority is back, no
+        node can be added or removed.<${ManualLink} page="docs/runbooks/TrellisNoLeader.md">If they are lost for good<//></p>`;
+  }
   return html`<h2>What to do</h2>
     <p>Restart the node with its data. It rejoins automatically. If it is permanently lost, remove it through another
       node of its shard and add a new one:</p>

@@ -1,15 +1,17 @@
 // The consumer settings of a queue: pulling workers, WebSocket workers or a webhook.
 
-import { request, at, problemOf } from '../api.js';
-import { Act, Copy, Dialog, Fault, Field, Group, notify, withCode } from '../parts.js';
+import { ActionButton, ActionDialog, outdated, useAction, useFields } from '../action.js';
+import { at, get } from '../api.js';
+import { Act, openDialog } from '../dialog.js';
+import { Copy, Field, withCode } from '../parts.js';
 import { to } from '../route.js';
 import { span } from '../text.js';
 import { html, useState } from '../ui.js';
 import { DURATION_INPUT, formatDuration, parseDuration } from '../units.js';
+import { Group } from './group.js';
 
 /** @typedef {import('../types.js').Queue} Queue */
 /** @typedef {import('../types.js').Consumer} Consumer */
-/** @typedef {import('../api.js').Problem} Problem */
 
 const DAY_S = 86_400;
 
@@ -42,24 +44,13 @@ export function ConsumerLine({ queue: { name, consumer } }) {
   return html`<p>${who} <a href=${to(['queues', name, 'settings'])}>Change consumer</a></p><${DeliveryWarning} consumer=${consumer} />`;
 }
 
-/** @param {{queue: Queue, again: () => void}} props */
-export function ConsumerSettings({ queue: { name, consumer }, again }) {
-  const [open, setOpen] = useState('');
-  const [problem, setProblem] = useState(/** @type {Problem | undefined} */ (undefined));
-  const close = () => {
-    setOpen('');
-    again();
-  };
+/** @param {{queue: Queue}} props */
+export function ConsumerSettings({ queue: { name, consumer, version } }) {
   const isUrl = consumer?.kind === 'url';
-  const sendAgain = async () => {
-    try {
-      await request('PUT', at`/queues/${name}/consumer`, { json: { kind: 'url', url: consumer?.url } });
-      setProblem(undefined);
-      notify(`Resumed delivery to ${consumer?.url}`);
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-    again();
+  const resume = async (/** @type {import('../action.js').Attempt} */ { write }) => {
+    const json = { kind: 'url', url: consumer?.url };
+    const { url } = await write('PUT', at`/queues/${name}/consumer`, { json, version });
+    return { notice: `Resumed delivery to ${url}` };
   };
   return html`<${Group} title="Webhook or WebSocket consumer" isSet=${Boolean(consumer)}>
     ${
@@ -70,136 +61,112 @@ export function ConsumerSettings({ queue: { name, consumer }, again }) {
           : html`<p>Workers pull jobs over HTTP or the beanstalkd protocol. A webhook can deliver them to a URL instead.</p>`
     }
     ${consumer && html`<${DeliveryWarning} consumer=${consumer} />`}
-    <${Fault} problem=${problem} />
     <div class="buttons start">
-      ${isUrl && consumer.stopped && html`<${Act} kind="first" does=${sendAgain}>Resume delivery<//>`}
-      <${Act} does=${() => setOpen('address')}>${isUrl ? 'Edit webhook…' : 'Add webhook…'}<//>
-      ${isUrl && html`<${Act} does=${() => setOpen('secret')}>Rotate secret…<//>`}
-      ${consumer && html`<${Act} kind="danger" does=${() => setOpen('remove')}>Remove consumer…<//>`}
+      ${isUrl && consumer.stopped && html`<${ActionButton} kind="first" submit=${resume}>Resume delivery<//>`}
+      <${Act} does=${() => openDialog(WebhookForm, { name })}>${isUrl ? 'Edit webhook…' : 'Add webhook…'}<//>
+      ${isUrl && html`<${Act} does=${() => openDialog(Rotate, { name })}>Rotate secret…<//>`}
+      ${consumer && html`<${Act} kind="danger" does=${() => openDialog(Remove, { name })}>Remove consumer…<//>`}
     </div>
-    ${open === 'address' && html`<${WebhookForm} name=${name} consumer=${consumer} close=${close} />`}
-    ${open === 'secret' && html`<${Rotate} name=${name} close=${close} />`}
-    ${open === 'remove' && html`<${Remove} name=${name} isUrl=${isUrl} close=${close} />`}
   <//>`;
 }
 
-/** Shows a signing secret, which cannot be viewed again. @param {{text: string, close: () => void}} props */
-export function Secret({ text, close }) {
-  // `busy` disables Escape, so that the user does not dismiss the secret by accident.
-  return html`<${Dialog} key="secret" title="Webhook signing secret" close=${close} busy=${true}>
-    <p>The receiver uses this secret to verify requests, with any Standard Webhooks library.${' '}
+/** Shows a signing secret. It cannot be viewed again, so Escape does not dismiss it. @param {string} text */
+export const secretReport = (text) => ({
+  title: 'Webhook signing secret',
+  isLocked: true,
+  content: html`<p>The receiver uses this secret to verify requests, with any Standard Webhooks library.${' '}
       <strong>It will not be shown again.</strong></p>
-    <div class="command"><pre class="secret">${text}</pre><${Copy} text=${text} /></div>
-    <div class="buttons"><button type="button" class="first" onClick=${close}>Done</button></div>
-  <//>`;
+    <div class="command"><pre class="secret">${text}</pre><${Copy} text=${text} /></div>`,
+});
+
+/** @param {string} name @param {AbortSignal} signal @returns {Promise<Queue>} */
+const readQueue = (name, signal) => get(at`/queues/${name}`, { signal });
+
+/** @param {string} name @param {AbortSignal} signal */
+async function readConsumer(name, signal) {
+  const { consumer, version } = await readQueue(name, signal);
+  if (!consumer) throw outdated(`${name} has no consumer anymore.`);
+  return { ...consumer, version };
 }
 
-/** @param {{name: string, consumer?: Consumer, close: () => void}} props */
-function WebhookForm({ name, consumer, close }) {
-  const [url, setUrl] = useState(consumer?.url ?? '');
-  const currentGrace = formatDuration(consumer?.outage_grace_s ?? DAY_S);
-  const [grace, setGrace] = useState(currentGrace);
-  const [own, setOwn] = useState('');
+/** @param {{name: string}} props */
+function WebhookForm({ name }) {
   const [removesHeaders, setRemovesHeaders] = useState(false);
-  const [secret, setSecret] = useState('');
-  const [problem, setProblem] = useState(/** @type {Problem | undefined} */ (undefined));
-  const save = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    try {
+  const action = useAction({
+    read: (signal) => readQueue(name, signal),
+    submit: async ({ write }, { consumer: old, version }) => {
+      /** @type {string} */
+      const own = values.secret.trim();
+      /** @type {object} */
       const json = {
         kind: 'url',
-        url,
+        url: values.url.trim(),
         ...(own && { secret: own }),
         ...(removesHeaders && { headers: {} }),
-        ...(grace !== currentGrace && { outage_grace_s: parseDuration(grace) }),
+        ...(values.grace !== grace && { outage_grace_s: parseDuration(values.grace) }),
       };
-      const response = await request('PUT', at`/queues/${name}/consumer`, { json });
-      const isKept = !response.secret && !own;
-      notify(
-        `Jobs in ${name} are now sent to ${url}${isKept ? '. The secret is unchanged; use “Rotate secret…” to replace it' : ''}`,
-      );
-      if (response.secret) setSecret(response.secret);
-      else close();
-    } catch (error) {
-      setProblem(problemOf(error));
+      const condition = old ? { version } : { isNew: true };
+      const { url, secret } = await write('PUT', at`/queues/${name}/consumer`, { json, ...condition });
+      const kept = secret || own ? '' : '. The secret is unchanged; use “Rotate secret…” to replace it';
+      return { notice: `Jobs in ${name} are now sent to ${url}${kept}`, report: secret && secretReport(secret) };
+    },
+  });
+  /** @type {Consumer | undefined} */
+  const consumer = action.subject?.consumer;
+  const grace = formatDuration(consumer?.outage_grace_s ?? DAY_S);
+  const [values, field] = useFields({ url: consumer?.url ?? '', secret: '', grace });
+  return html`<${ActionDialog} action=${action} title=${`Webhook for ${name}`} label="Save webhook">
+    <p>Waiting jobs are sent immediately.${!consumer?.url && ' HTTP workers can no longer pull from this queue.'}</p>
+    <${Field} label="URL" hint="Must be public and use https, unless the push_allow setting includes its network.">
+      <input type="url" required autofocus maxlength="2048" placeholder="https://" ...${field('url')} />
+    <//>
+    ${
+      consumer?.headers &&
+      html`<label class="tick"><input type="checkbox" checked=${removesHeaders} onChange=${() => setRemovesHeaders(!removesHeaders)} /> Remove the custom headers (${consumer.headers.join(', ')})</label>`
     }
-  };
-  if (secret) return html`<${Secret} text=${secret} close=${close} />`;
-  const input = (/** @type {(text: string) => void} */ set) => (/** @type {any} */ event) =>
-    set(event.target.value.trim());
-  return html`<${Dialog} title=${`Webhook for ${name}`} close=${close}>
-    <form onSubmit=${save}>
-      <p>Waiting jobs are sent immediately.${!consumer?.url && ' HTTP workers can no longer pull from this queue.'}</p>
-      <${Field} label="URL" hint="Must be public and use https, unless the push_allow setting includes its network.">
-        <input type="url" required autofocus maxlength="2048" placeholder="https://" value=${url} onInput=${input(setUrl)} />
-      <//>
-      ${
-        consumer?.headers &&
-        html`<label class="tick"><input type="checkbox" checked=${removesHeaders} onChange=${() => setRemovesHeaders(!removesHeaders)} /> Remove the custom headers (${consumer.headers.join(', ')})</label>`
-      }
-      <${Field} label="Secret" hint=${consumer?.url ? 'Leave empty to keep the current secret.' : 'Leave empty to generate a secret, which is shown once.'}>
-        <input autocomplete="off" spellcheck="false" placeholder="whsec_…" value=${own} onInput=${input(setOwn)} />
-      <//>
-      <${Field} label="Outage grace period" hint=${graceText({ kind: 'url', outage_grace_s: parseDuration(grace) })}>
-        <input ...${DURATION_INPUT} required value=${grace} onInput=${(/** @type {any} */ event) => setGrace(event.target.value)} />
-      <//>
-      <${Fault} problem=${problem} />
-      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Save webhook</button></div>
-    </form>
+    <${Field} label="Secret" hint=${consumer?.url ? 'Leave empty to keep the current secret.' : 'Leave empty to generate a secret, which is shown once.'}>
+      <input autocomplete="off" spellcheck="false" placeholder="whsec_…" ...${field('secret')} />
+    <//>
+    <${Field} label="Outage grace period" hint=${graceText({ kind: 'url', outage_grace_s: parseDuration(values.grace) })}>
+      <input ...${DURATION_INPUT} required ...${field('grace')} />
+    <//>
   <//>`;
 }
 
-/** @param {{name: string, close: () => void}} props */
-function Rotate({ name, close }) {
-  const [overlap, setOverlap] = useState(String(DAY_S));
-  const [secret, setSecret] = useState('');
-  const [problem, setProblem] = useState(/** @type {Problem | undefined} */ (undefined));
-  const rotate = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    try {
-      const response = await request('POST', at`/queues/${name}/consumer/rotate-secret`, {
-        json: { overlap_s: Number(overlap) },
-      });
-      setSecret(response.secret);
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-  };
-  if (secret) return html`<${Secret} text=${secret} close=${close} />`;
-  return html`<${Dialog} title=${`Rotate the secret for ${name}`} close=${close}>
-    <form onSubmit=${rotate}>
-      <p>Requests are signed with both secrets until the old one expires, so the receiver has time to switch.</p>
-      <${Field} label="The old secret expires">
-        <select autofocus value=${overlap} onChange=${(/** @type {any} */ event) => setOverlap(event.target.value)}>
-          <option value=${DAY_S}>in one day</option>
-          <option value=${7 * DAY_S}>in one week</option>
-          <option value="0">immediately (if compromised)</option>
-        </select>
-      <//>
-      <${Fault} problem=${problem} />
-      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Rotate secret</button></div>
-    </form>
+/** @param {{name: string}} props */
+function Rotate({ name }) {
+  const [{ overlap }, field] = useFields({ overlap: String(DAY_S) });
+  const action = useAction({
+    read: (signal) => readConsumer(name, signal),
+    submit: async ({ write }, { version }) => {
+      const json = { overlap_s: Number(overlap) };
+      const { secret } = await write('POST', at`/queues/${name}/consumer/rotate-secret`, { json, version });
+      return { report: secretReport(secret) };
+    },
+  });
+  return html`<${ActionDialog} action=${action} title=${`Rotate the secret for ${name}`} label="Rotate secret">
+    <p>Requests to <code>${action.subject?.url}</code> are signed with both secrets until the old one expires, so the receiver has time to switch.</p>
+    <${Field} label="The old secret expires">
+      <select autofocus ...${field('overlap')}>
+        <option value=${DAY_S}>in one day</option>
+        <option value=${7 * DAY_S}>in one week</option>
+        <option value="0">immediately (if compromised)</option>
+      </select>
+    <//>
   <//>`;
 }
 
-/** @param {{name: string, isUrl: boolean, close: () => void}} props */
-function Remove({ name, isUrl, close }) {
-  const [problem, setProblem] = useState(/** @type {Problem | undefined} */ (undefined));
-  const remove = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    try {
-      await request('DELETE', at`/queues/${name}/consumer`);
-      notify(`Removed the consumer of ${name}`);
-      close();
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-  };
-  return html`<${Dialog} title=${`Remove the consumer of ${name}`} close=${close}>
-    <form onSubmit=${remove}>
-      <p>Jobs stay in the queue until a worker pulls them.${isUrl && ' The URL and its secret are deleted; a new webhook gets a new secret.'}</p>
-      <${Fault} problem=${problem} />
-      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="danger" autofocus>Remove consumer</button></div>
-    </form>
+/** @param {{name: string}} props */
+function Remove({ name }) {
+  const action = useAction({
+    read: (signal) => readConsumer(name, signal),
+    submit: async ({ write }, { version }) => {
+      await write('DELETE', at`/queues/${name}/consumer`, { version });
+      return { notice: `Removed the consumer of ${name}` };
+    },
+  });
+  const url = action.subject?.url;
+  return html`<${ActionDialog} action=${action} title=${`Remove the consumer of ${name}`} label="Remove consumer" kind="danger">
+    <p>Jobs stay in the queue until a worker pulls them.${url && html` The URL <code>${url}</code> and its secret are deleted; a new webhook gets a new secret.`}</p>
   <//>`;
 }

@@ -1,95 +1,79 @@
 // Deletes a queue and its messages.
 
-import { request, at, problemOf } from '../api.js';
-import { Act, Dialog, Fault, Field, notify } from '../parts.js';
-import { go, to } from '../route.js';
+import { ActionDialog, outdated, preview, useAction, useFields } from '../action.js';
+import { at, get, problemOf } from '../api.js';
+import { Act, openDialog } from '../dialog.js';
+import { Field } from '../parts.js';
+import { to } from '../route.js';
 import { plural } from '../text.js';
-import { html, useEffect, useState } from '../ui.js';
+import { html } from '../ui.js';
 
-/** @typedef {import('../types.js').Queue} Queue */
+/** @typedef {{selection: string, queue: import('../types.js').Queue, schedules: {count: number, names: string[]}}} Contents */
 
-/** @param {{queue: Queue}} props */
-export function DeleteSection({ queue }) {
-  const [isOpen, setOpen] = useState(false);
-  return html`<section>
-    <h2>Delete this queue</h2>
-    <p>Its jobs, failed jobs, history and settings are deleted with it.</p>
-    <${Act} kind="danger" does=${() => setOpen(true)}>Delete queue…<//>
-    ${isOpen && html`<${DeleteQueue} queue=${queue} close=${() => setOpen(false)} />`}
-  </section>`;
-}
-
-/** @param {{queue: Queue, close: () => void}} props */
-function DeleteQueue({ queue, close }) {
-  const { name } = queue;
-  const [typed, setTyped] = useState('');
-  const [isBusy, setBusy] = useState(false);
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  // The message count when the dialog opened. Later refreshes do not change what the user confirms.
-  const [total] = useState(queue.ready + queue.delayed + queue.in_flight + queue.buried);
-  const [schedules, setSchedules] = useState({ count: 0, names: [] });
-  useEffect(() => {
-    request('GET', at`/queues/${name}/schedules`).then(setSchedules, (error) => setProblem(problemOf(error)));
-  }, []);
-  const drop = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    setBusy(true);
-    setProblem(undefined);
-    try {
-      const path = at`/queues/${name}`;
-      if (total === 0) await request('DELETE', path);
-      else await dropAll(path);
-      notify(`Deleted ${name}`);
-      close();
-      go(to(['queues']));
-    } catch (error) {
-      setProblem(problemOf(error));
-      setBusy(false);
-    }
-  };
-  return html`<${Dialog} title=${`Delete ${name}`} close=${close} busy=${isBusy}>
-    <form onSubmit=${drop}>
-      <p>This deletes the queue’s settings, statistics and job history${queue.failed_jobs ? ` with ${plural(queue.failed_jobs, 'failed job')}` : ''}${
-        total > 0 &&
-        html`, and <strong>${plural(total, 'job')}</strong>, including
-        any that are running`
-      }. <strong>This cannot be undone.</strong> It remains a plain tube while beanstalkd clients use or watch it.</p>
-      ${
-        schedules.count > 0 &&
-        html`<p class="health warn"><strong>${plural(schedules.count, 'schedule')} will fail without this queue.</strong> ${schedules.names.join(', ')}</p>`
-      }
-      <${Field} label=${`Type ${name} to confirm`}>
-        <input required autofocus autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} />
-      <//>
-      <${Fault} problem=${problem} />
-      <div class="buttons">
-        <button type="button" disabled=${isBusy} onClick=${close}>Cancel</button>
-        <button class="danger" disabled=${isBusy || typed !== name}>${isBusy ? 'Deleting…' : 'Delete'}</button>
-      </div>
-    </form>
-  <//>`;
-}
-
-/** The maximum number of attempts. An attempt fails if a producer sends more messages after the selection. */
-const TRIES = 5;
+/** @param {{name: string}} props */
+export const DeleteSection = ({ name }) => html`<section>
+  <h2>Delete this queue</h2>
+  <p>Its jobs, failed jobs, history and settings are deleted with it.</p>
+  <${Act} kind="danger" does=${() => openDialog(DeleteQueue, { name })}>Delete queue…<//>
+</section>`;
 
 /**
- * Deletes a queue and its messages. Each request deletes a limited number and returns a selection of the rest.
- * @param {string} path
+ * Selects all messages of a queue. They are counted afterwards, so the count includes all that the selection can delete.
+ * @param {string} name
+ * @param {AbortSignal} signal
+ * @returns {Promise<Contents>}
  */
-export async function dropAll(path) {
-  for (let rest = '', tries = TRIES; ; ) {
-    const { selection } = rest
-      ? { selection: rest }
-      : await request('POST', `${path}/selections`, { json: { all: true } });
+export async function readContents(name, signal) {
+  const path = at`/queues/${name}`;
+  const { selection } = await preview('POST', `${path}/selections`, { json: { all: true }, signal });
+  const [queue, schedules] = await Promise.all([get(path, { signal }), get(`${path}/schedules`, { signal })]);
+  return { selection, queue, schedules };
+}
+
+/**
+ * Deletes a queue, unless it has messages outside the selection. A long queue takes several requests.
+ * @param {import('../action.js').Write} write
+ * @param {string} name
+ * @param {string} selection
+ * @param {number} [version]
+ */
+export async function deleteQueue(write, name, selection, version) {
+  for (let rest = selection; ; ) {
     try {
-      await request('DELETE', `${path}?${new URLSearchParams({ selection })}`);
-      return;
+      return await write('DELETE', at`/queues/${name}?selection=${rest}`, { version });
     } catch (error) {
       const problem = problemOf(error);
+      if (problem.code !== 'not_empty') throw problem;
+      if (!problem.selection)
+        throw outdated(
+          `Jobs have arrived in ${name} since they were counted. To stop new ones, close it in its settings.`,
+        );
       rest = problem.selection;
-      if (!rest) tries -= 1;
-      if (problem.code !== 'not_empty' || tries === 0) throw problem;
     }
   }
+}
+
+/** @param {{name: string}} props */
+function DeleteQueue({ name }) {
+  const [{ typed }, field] = useFields({ typed: '' });
+  const action = useAction({
+    read: (signal) => readContents(name, signal),
+    submit: async ({ write }, { selection, queue }) => {
+      await deleteQueue(write, name, selection, queue.version);
+      return { notice: `Deleted ${name}`, next: to(['queues']) };
+    },
+  });
+  const { queue, schedules } = action.subject ?? {};
+  const total = queue ? queue.ready + queue.delayed + queue.in_flight + queue.buried : 0;
+  return html`<${ActionDialog} action=${action} title=${`Delete ${name}`} label="Delete" kind="danger" disabled=${typed !== name}>
+    <p>This deletes the queue’s settings, statistics and job history${queue?.failed_jobs ? ` with ${plural(queue.failed_jobs, 'failed job')}` : ''}${
+      total > 0 && html`, and <strong>${plural(total, 'job')}</strong>, including any that are running`
+    }. <strong>This cannot be undone.</strong> It remains a plain tube while beanstalkd clients use or watch it.</p>
+    ${
+      schedules &&
+      schedules.count > 0 &&
+      html`<p class="health warn"><strong>${plural(schedules.count, 'schedule')} will fail without this queue.</strong> ${schedules.names.join(', ')}</p>`
+    }
+    <${Field} label=${`Type ${name} to confirm`}><input required autofocus autocomplete="off" ...${field('typed')} /><//>
+  <//>`;
 }

@@ -1,6 +1,6 @@
 // Checks the destination of a move, because the cluster creates a plain tube for a mistyped name.
 
-import { request, at, problemOf } from '../api.js';
+import { at, get, problemOf } from '../api.js';
 
 const NAME_PAGES_MAX = 10;
 
@@ -24,7 +24,7 @@ async function nearName(typed) {
   let best = { name: '', mistakes: Math.min(Math.floor(typed.length / 3), 2) + 1 };
   const query = new URLSearchParams();
   for (let i = 0; i < NAME_PAGES_MAX; i++) {
-    const page = await request('GET', `/queues?${query}`);
+    const page = await get(`/queues?${query}`);
     for (const { name } of page.queues) {
       const mistakes = distance(typed.toLowerCase(), name.toLowerCase());
       if (mistakes < best.mistakes) best = { name, mistakes };
@@ -38,7 +38,7 @@ async function nearName(typed) {
 /** Returns a warning, or '' if the destination exists. @param {string} name */
 export async function checkDestination(name) {
   try {
-    await request('GET', at`/queues/${name}`);
+    await get(at`/queues/${name}`);
     return '';
   } catch (error) {
     const { status } = problemOf(error);

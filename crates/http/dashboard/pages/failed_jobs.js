@@ -1,7 +1,9 @@
 // The unresolved failed jobs of one queue. The filter is part of the URL.
 
 import { now } from '../api.js';
-import { Act, Empty, Fault } from '../parts.js';
+import { Act, openDialog } from '../dialog.js';
+import { generation, refresh } from '../live.js';
+import { Empty, Fault } from '../parts.js';
 import { route, to } from '../route.js';
 import { count, plural } from '../text.js';
 import { html, useEffect, useMemo, useState } from '../ui.js';
@@ -27,42 +29,30 @@ function filterOf(query) {
   return filter;
 }
 
-/** @param {{name: string, queue?: import('../types.js').Queue, again: () => void}} props */
-export function FailedJobsPage({ name, queue, again }) {
+/** @param {{name: string, queue?: import('../types.js').Queue}} props */
+export function FailedJobsPage({ name, queue }) {
   const { query } = route.value;
   const filter = useMemo(() => filterOf(query), [query]);
   const search = new URLSearchParams([...filter, ['state', 'failed']]);
   // A shard that does not count failed jobs also refuses this parameter.
   if (!queue || queue.failed_jobs !== undefined) search.set('unresolved', 'true');
-  const { found, problem, isRunning, restart, resume } = useSearch(name, search);
+  const { found, problem, isRunning, resume } = useSearch(name, search);
   const messages = found?.messages ?? [];
   const [chosen, setChosen] = useState(/** @type {Map<string, import('../types.js').Message>} */ (new Map()));
-  const [plan, setPlan] = useState(/** @type {import('./resolve.js').Plan | undefined} */ (undefined));
-  const [changes, setChanges] = useState(0);
   const clear = () => setChosen(new Map());
-  useEffect(clear, [query]);
-  const refresh = () => {
-    setChanges(changes + 1);
-    clear();
-    restart();
-    again();
-  };
-  const closed = (/** @type {boolean} */ isChanged) => {
-    setPlan(undefined);
-    if (isChanged) refresh();
-  };
+  useEffect(clear, [query, generation.value]);
   const act = (/** @type {Verb} */ verb) =>
-    setPlan({ queue: name, verb, ...(chosen.size ? { ids: [...chosen.keys()] } : { filter }) });
+    openDialog(Resolve, { queue: name, verb, ...(chosen.size ? { ids: [...chosen.keys()] } : { filter }) });
   const actOnCause = (/** @type {Verb} */ verb, /** @type {Record<string, string>} */ cause) =>
-    setPlan({ queue: name, verb, filter: new URLSearchParams(cause) });
+    openDialog(Resolve, { queue: name, verb, filter: new URLSearchParams(cause) });
   const isFiltered = filter.size > 0;
   const target = chosen.size ? plural(chosen.size, 'selected job') : isFiltered ? 'all matches' : 'all failed jobs';
   const none = queue?.expired_failed_jobs ? 'History has no other failed jobs.' : 'No failed jobs.';
   const nothing = found?.next ? 'No matches so far.' : isFiltered ? 'No matching failed jobs.' : none;
   const isOutdated = found && !found.next && !isFiltered && (queue?.failed_jobs ?? 0) > messages.length;
   return html`<${StateTabs} name=${name} queue=${queue} current="failed" />
-    ${queue && html`<${ExpiredJobs} queue=${queue} open=${setPlan} />`}
-    <div>${!isFiltered && html`<${Causes} name=${name} state="failed" total=${queue?.failed_jobs} failedAt=${queue?.last_failure?.at} changes=${changes} act=${actOnCause} />`}</div>
+    ${queue && html`<${ExpiredJobs} queue=${queue} />`}
+    <div>${!isFiltered && html`<${Causes} name=${name} state="failed" total=${queue?.failed_jobs} failedAt=${queue?.last_failure?.at} act=${actOnCause} />`}</div>
     <${Filter} name=${name} tab="failed" asked=${query} messages=${messages} />
     <${Fault} problem=${problem} again=${resume} />
     <div>
@@ -73,7 +63,7 @@ export function FailedJobsPage({ name, queue, again }) {
           <span>Apply to ${target}:</span>
           <${Act} kind="small first" shortcut="r" does=${() => act('retry')}>Retry…<//>
           <${Act} kind="small minor" shortcut="d" does=${() => act('dismiss')}>Dismiss…<//>
-          <${Save} name=${name} query=${search} chosen=${[...chosen.values()]} />
+          <${Save} name=${name} query=${search} chosen=${[...chosen.values()]} listed=${messages.length} />
           ${chosen.size > 0 && html`<button type="button" class="small" onClick=${clear}>Clear selection</button>`}
         </div>
         <${List} name=${name} state="failed" messages=${messages} chosen=${chosen} choose=${setChosen} />`
@@ -91,6 +81,5 @@ export function FailedJobsPage({ name, queue, again }) {
         <a href=${to(['queues', name, 'search'], { state: 'failed' })}>Include resolved jobs</a>
         <small class="shortcuts">Keys: j and k move, x selects, X selects a range, r retries, d dismisses, / filters</small>
       </p>
-    </div>
-    ${plan && html`<${Resolve} plan=${plan} closed=${closed} />`}`;
+    </div>`;
 }

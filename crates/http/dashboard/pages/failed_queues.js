@@ -1,12 +1,13 @@
 // The failed jobs, dead letters and buried jobs of all queues, grouped by queue and cause.
 
-import { request, at, isDotName } from '../api.js';
+import { at, get, isDotName } from '../api.js';
+import { Act, openDialog } from '../dialog.js';
 import { useLive } from '../live.js';
-import { Act, Empty, Fault, Missing, withCode } from '../parts.js';
+import { Empty, Fault, Missing } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { count, plural } from '../text.js';
-import { html, useState } from '../ui.js';
+import { html } from '../ui.js';
 import { Causes } from './causes.js';
 import { Change } from './change.js';
 import { ExpiredJobs, Resolve } from './resolve.js';
@@ -21,10 +22,9 @@ const INSPECTED_MAX = 10;
 
 /** @typedef {import('../types.js').Queues} Queues */
 /** @typedef {import('../types.js').Summary} Summary */
-/** @typedef {import('./resolve.js').Plan | import('./change.js').Plan} Plan */
 
-/** @param {Summary[] | undefined} queues @param {'failed_jobs' | 'expired_failed_jobs' | 'dead'} field */
-const sum = (queues = [], field) => queues.reduce((total, queue) => total + (queue[field] ?? 0), 0);
+/** @param {Summary[] | undefined} queues */
+const sumDead = (queues = []) => queues.reduce((total, queue) => total + (queue.dead ?? 0), 0);
 
 /**
  * `dead` counts a dead letter for its source. If a worker buries it in the dead-letter queue, that queue counts it
@@ -34,11 +34,11 @@ const sum = (queues = [], field) => queues.reduce((total, queue) => total + (que
  */
 async function sourcesOfDeadLetters({ queues, totals }, signal) {
   const sources = new Map(queues.filter(({ dead }) => dead).map((queue) => [queue.name, queue]));
-  const excess = sum(queues, 'dead') - totalDeadLetters(totals);
+  const excess = sumDead(queues) - totalDeadLetters(totals);
   const suspects = queues.filter(({ managed, buried }) => managed && buried > 0 && buried <= excess);
   const inspect = async (/** @type {Summary} */ { name }) => {
     /** @type {import('../types.js').Messages} */
-    const { messages, next } = await request('GET', at`/queues/${name}/messages?state=dead`, { signal, bodies: 3 });
+    const { messages, next } = await get(at`/queues/${name}/messages?state=dead`, { signal, bodies: 3 });
     if (!next && messages.every(({ died }) => died && died.queue !== name && sources.has(died.queue)))
       sources.delete(name);
   };
@@ -49,37 +49,45 @@ async function sourcesOfDeadLetters({ queues, totals }, signal) {
 
 /** @param {AbortSignal} signal */
 async function load(signal) {
-  /** @type {(query: string) => Promise<Queues>} */
-  const list = (query) => request('GET', `/queues?${query}`, { signal });
-  const [first, attention] = await Promise.all([list('sort=dead&limit=100'), list('needs_attention=true')]);
-  const hasAny = first.totals.failed_jobs || first.totals.expired_failed_jobs;
-  const { queues } = hasAny ? await list('sort=failed_jobs&limit=100') : { queues: [] };
+  /** @type {Queues[]} */
+  const pages = [];
+  do {
+    const query = new URLSearchParams({ has_failures: 'true', cursor: pages.at(-1)?.next ?? '' });
+    pages.push(await get(`/queues?${query}`, { signal }));
+  } while (pages.at(-1)?.next);
+  const { totals } = pages[0];
+  const queues = pages.flatMap((page) => page.queues);
+  /** @type {(field: 'failed_jobs' | 'expired_failed_jobs' | 'dead' | 'held_dead_letters') => Summary[]} */
+  const mostFirst = (field) => queues.filter((queue) => queue[field]).sort((a, b) => (b[field] ?? 0) - (a[field] ?? 0));
   return {
-    ...first,
-    failed: queues.filter((queue) => queue.failed_jobs),
-    dead: await sourcesOfDeadLetters(first, signal),
-    expired: queues.filter((queue) => queue.expired_failed_jobs),
-    unrecorded: attention.queues.filter((queue) => queue.status?.code === 'unrecorded_failures'),
+    totals,
+    silent: [...new Set(pages.flatMap((page) => page.silent_groups ?? []))],
+    failed: mostFirst('failed_jobs'),
+    dead: await sourcesOfDeadLetters({ queues: mostFirst('dead'), totals }, signal),
+    holders: mostFirst('held_dead_letters'),
+    expired: mostFirst('expired_failed_jobs'),
+    unrecorded: queues.filter((queue) => queue.unrecorded_failures),
   };
 }
 
+/** Quotes a tube's name, which may have characters such as `$` and `;` but no quotation mark. @param {string} name */
+const shellWord = (name) => (/^[\w+/.-]+$/.test(name) ? name : `'${name}'`);
+
+/** @param {{name: string}} props */
+const Unrecorded = ({ name }) => html`<p class="health warn">
+  Workers have reported failures in <a href=${to(['queues', name])}>${name}</a>, but a plain tube records none. Convert it on its page, or run${' '}
+  <code>trellis tubes convert ${shellWord(name)}</code>.
+</p>`;
+
 export function FailedQueuesPage() {
   const { data, problem, again } = useLive(load, 'failed', { every: 5_000 });
-  const [plan, setPlan] = useState(/** @type {Plan | undefined} */ (undefined));
-  const [changes, setChanges] = useState(/** @type {Map<string, number>} */ (new Map()));
-  const closed = (/** @type {boolean} */ isChanged) => {
-    if (plan && isChanged) setChanges(new Map(changes).set(plan.queue, (changes.get(plan.queue) ?? 0) + 1));
-    setPlan(undefined);
-    again();
-  };
   const total = data?.totals.failed_jobs ?? 0;
-  const unlisted = total - sum(data?.failed, 'failed_jobs');
-  const listedDead = sum(data?.dead, 'dead');
+  const listedDead = sumDead(data?.dead);
   // The totals omit the dead letters that are delayed or running, and the list omits those of deleted queues.
   const dead = Math.max(listedDead, data ? totalDeadLetters(data.totals) : 0);
   const expired = data?.totals.expired_failed_jobs ?? 0;
-  const unlistedExpired = expired - sum(data?.expired, 'expired_failed_jobs');
-  const isEmpty = total === 0 && dead === 0 && expired === 0 && data?.unrecorded.length === 0;
+  const isEmpty =
+    total === 0 && dead === 0 && expired === 0 && data?.unrecorded.length === 0 && data.holders.length === 0;
   const counts = Object.entries({ reported: total, 'dead or buried': dead, expired }).filter(([, jobs]) => jobs > 0);
   const names = new Set([...(data?.failed ?? []), ...(data?.dead ?? [])].map(({ name }) => name));
   return html`<div class="title">
@@ -87,11 +95,10 @@ export function FailedQueuesPage() {
       <span class="quiet">${counts.map(([kind, jobs]) => `${count(jobs)} ${kind}`).join(', ')}</span>
     </div>
     <${Fault} problem=${problem} again=${again} />
-    <${Missing} shards=${data?.silent_groups} />
+    <${Missing} shards=${data?.silent} />
     <${SkippedQueues} names=${[...names]} />
-    <div>${data?.expired.map((queue) => html`<${ExpiredJobs} key=${queue.name} queue=${queue} open=${setPlan} />`)}</div>
-    ${unlistedExpired > 0 && html`<p class="quiet">Not listed: ${plural(unlistedExpired, 'expired failed job')} in other queues.</p>`}
-    <div>${data?.unrecorded.map(({ name, status }) => html`<p key=${name} class="health warn"><a href=${to(['queues', name])}>${name}</a>: ${withCode(status?.detail ?? '')}</p>`)}</div>
+    <div>${data?.expired.map((queue) => html`<${ExpiredJobs} key=${queue.name} queue=${queue} />`)}</div>
+    <div>${data?.unrecorded.map(({ name }) => html`<${Unrecorded} key=${name} name=${name} />`)}</div>
     ${
       isEmpty &&
       html`<${Empty}>
@@ -99,25 +106,22 @@ export function FailedQueuesPage() {
       gives up on, if its queue keeps history and its worker reports the error.
     <//>`
     }
-    <${Sections} state="failed" all=${data?.failed} changes=${changes} open=${setPlan}>
-      ${unlisted > 0 && html`<p class="pages">Not listed: ${plural(unlisted, 'failed job')} in other queues.</p>`}
-    <//>
-    <${Sections} state="dead" all=${data?.dead} changes=${changes} open=${setPlan}>
-      ${
-        dead > listedDead &&
-        html`<p class="pages">Not listed: ${plural(dead - listedDead, 'dead letter')} of other or deleted queues.
-          <a href=${to(['queues'], { sort: 'backlog' })}>Show the queues</a></p>`
-      }
-    <//>
-    ${plan && html`<${'state' in plan ? Change : Resolve} plan=${plan} closed=${closed} />`}`;
+    <${Sections} state="failed" all=${data?.failed} />
+    <${Sections} state="dead" all=${data?.dead} />
+    ${
+      data &&
+      data.holders.length > 0 &&
+      (dead > listedDead || dead === 0) &&
+      html`<p class="health warn">Some dead letters come from queues that have been deleted, or that you may not read. Look for them in${' '}
+        ${data.holders.map(({ name }, i) => html`${i > 0 && ', '}<a href=${to(['queues', name, 'messages'], { state: 'dead' })}>${name}</a>`)}.</p>`
+    }`;
 }
 
 /**
  * The causes in each queue. Each state has its own limit, so that one cannot hide the other.
- * @param {{state: 'failed' | 'dead', all?: Summary[], changes: Map<string, number>, open: (plan: Plan) => void,
- *   children?: unknown}} props `children` follow the last queue.
+ * @param {{state: 'failed' | 'dead', all?: Summary[]}} props
  */
-function Sections({ state, all = [], changes, open, children }) {
+function Sections({ state, all = [] }) {
   const [queues, more] = useShowMore(
     all.filter(({ name }) => !isDotName(name)),
     SHOWN,
@@ -127,16 +131,19 @@ function Sections({ state, all = [], changes, open, children }) {
     const { name, managed, last_failure: last } = queue;
     const total = (isDead ? queue.dead : queue.failed_jobs) ?? 0;
     const kind = isDead ? (managed ? 'dead letter' : 'buried job') : 'failed job';
-    const act = (/** @type {any} */ verb, cause = {}) =>
-      open({ queue: name, verb, filter: new URLSearchParams(cause), ...(isDead && { state }) });
+    const act = (/** @type {any} */ verb, cause = {}) => {
+      const plan = { queue: name, verb, filter: new URLSearchParams(cause) };
+      if (isDead) openDialog(Change, { ...plan, state });
+      else openDialog(Resolve, plan);
+    };
     return html`<section key=${name} class="block" aria-label=${`${name}: ${kind}s`}>
       <div class="title">
         <h2>${name}</h2>
         <a href=${to(['queues', name, 'messages'], { state })}>${plural(total, kind)}</a>
         <${Act} kind="small" queue=${name} does=${() => act('retry')}>Retry all…<//>
       </div>
-      <${Causes} name=${name} state=${state} total=${total} failedAt=${last?.at} changes=${changes.get(name) ?? 0} act=${act} isNested />
+      <${Causes} name=${name} state=${state} total=${total} failedAt=${last?.at} act=${act} isNested />
     </section>`;
   };
-  return html`<div>${queues.map(section)}</div>${more ? html`<p class="pages">${more}</p>` : children}`;
+  return html`<div>${queues.map(section)}</div>${more && html`<p class="pages">${more}</p>`}`;
 }

@@ -1,6 +1,6 @@
 // Looks for a text in every role that it could have: a queue's name, an ID, part of a body or error, a key or a label.
 
-import { request, at, problemOf } from '../api.js';
+import { at, get, problemOf } from '../api.js';
 import { useLive } from '../live.js';
 import { Fault, Missing } from '../parts.js';
 import { route, to } from '../route.js';
@@ -81,7 +81,7 @@ function IdMatch({ id, cluster }) {
   /** @type {(signal: AbortSignal) => Promise<import('../types.js').Timeline[]>} */
   const load = async (signal) => {
     try {
-      return [await request('GET', at`/messages/${id}`, { signal, bodies: 2 })];
+      return [await get(at`/messages/${id}`, { signal, bodies: 2 })];
     } catch (error) {
       if (![400, 404].includes(problemOf(error).status)) throw error;
       return [];

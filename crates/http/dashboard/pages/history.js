@@ -1,6 +1,6 @@
 // The chart of a queue's activity over time, and its totals.
 
-import { request, at } from '../api.js';
+import { at, get } from '../api.js';
 import { useLive } from '../live.js';
 import { failedAttempts, succeeded } from '../outcomes.js';
 import { Fault } from '../parts.js';
@@ -39,9 +39,7 @@ export function History({ name, isPlain }) {
   const [range, setRange] = useState('1h');
   const { data, problem, again } = useLive(
     (stop) =>
-      /** @type {Promise<Series>} */ (
-        request('GET', `${at`/queues/${name}/observability`}?range=${range}`, { signal: stop })
-      ),
+      /** @type {Promise<Series>} */ (get(`${at`/queues/${name}/observability`}?range=${range}`, { signal: stop })),
     `${name}?${range}`,
     { every: 5_000 },
   );

@@ -1,6 +1,6 @@
 // The message keys of a queue, with the waiting and in-flight messages of each.
 
-import { request, at } from '../api.js';
+import { at, get } from '../api.js';
 import { useLive } from '../live.js';
 import { Empty, Fault } from '../parts.js';
 import { route, to } from '../route.js';
@@ -25,7 +25,7 @@ async function load(name, sort, cursor, signal) {
     ...(sort !== 'name' && { sort }),
     ...(cursor && { cursor }),
   });
-  return { ...(await request('GET', `${at`/queues/${name}/keys`}?${params}`, { signal })), sort };
+  return { ...(await get(`${at`/queues/${name}/keys`}?${params}`, { signal })), sort };
 }
 
 /** @param {{queue: import('../types.js').Queue}} props */

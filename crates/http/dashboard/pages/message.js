@@ -1,20 +1,21 @@
 // One message, live or finished: its state, its timeline and its body.
 
-import { request, at, now } from '../api.js';
+import { at, get, now } from '../api.js';
+import { Act, openDialog } from '../dialog.js';
 import { FullError } from '../errors.js';
 import { useLive } from '../live.js';
 import { isUnresolved } from '../outcomes.js';
-import { Act, Fault, Moment } from '../parts.js';
-import { go, route, to } from '../route.js';
+import { Fault, Moment } from '../parts.js';
+import { route, to } from '../route.js';
 import { bytes, capitalize, count } from '../text.js';
-import { html, useRef, useState } from '../ui.js';
+import { html, useRef } from '../ui.js';
 import { Arguments } from './arguments.js';
 import { Body } from './body.js';
 import { Change } from './change.js';
 import { StateDetails, LABELS, SHORTCUTS, StateTag, Tags, isDeadLetter, verbs } from './messages.js';
 import { Resend } from './resend.js';
 import { DEADLINE_ADVICE, Resolve } from './resolve.js';
-import { Send } from './send.js';
+import { SendCopy } from './send.js';
 import { TimelineTable } from './timeline.js';
 import { listLink } from './triage.js';
 
@@ -55,17 +56,15 @@ export function MessageByIdPage({ id, cluster }) {
     <${MessagePage} id=${id} cluster=${cluster} />`;
 }
 
-/** @param {{name?: string, id: string, cluster?: Cluster, managed?: boolean}} props */
-export function MessagePage({ name, id, cluster, managed }) {
-  const [change, setChange] = useState(/** @type {import('./change.js').Plan | undefined} */ (undefined));
-  const [open, setOpen] = useState('');
+/** @param {{name?: string, id: string, cluster?: Cluster}} props */
+export function MessagePage({ name, id, cluster }) {
   // Without history, a message leaves no trace when it finishes.
   const last = useRef(/** @type {Message | undefined} */ (undefined));
   const isFinal = last.current !== undefined && !canChange(last.current);
   const { data, problem, again } = useLive(
     async (stop) => {
       /** @type {Timeline} */
-      const timeline = await request('GET', at`/messages/${id}`, { signal: stop, bodies: 2 });
+      const timeline = await get(at`/messages/${id}`, { signal: stop, bodies: 2 });
       last.current = timeline.message ?? last.current;
       return timeline;
     },
@@ -80,10 +79,6 @@ export function MessagePage({ name, id, cluster, managed }) {
   // Resending does not check whether the job has run again since. It is therefore not offered for a
   // job that its framework may have retried.
   const canResend = message?.finished?.has_body && !isFailedJob && !message.finished.retried_as_copy;
-  const resolved = () => {
-    setOpen('');
-    again();
-  };
   const list = listLink(name ?? queue, isFailedJob ? 'failed' : message?.state);
   const listName = route.value.query.has('from')
     ? 'Search results'
@@ -92,15 +87,14 @@ export function MessagePage({ name, id, cluster, managed }) {
       : message && isDeadLetter(message)
         ? 'Dead letters'
         : 'Jobs';
-  const plan = (/** @type {import('./change.js').Verb} */ verb) =>
-    setChange(message && state && { queue, verb, state, chosen: [message], filter: new URLSearchParams() });
-  const closed = (/** @type {boolean} */ isChanged) => {
-    setChange(undefined);
-    if (!isChanged || !change) return;
-    if (change.verb === 'retry') again();
-    else go(listLink(name ?? change.queue, change.state));
+  const plan = (/** @type {import('./change.js').Verb} */ verb) => {
+    const next = verb === 'retry' ? undefined : listLink(name ?? queue, state);
+    if (message && state)
+      openDialog(Change, { queue, verb, state, chosen: [message], filter: new URLSearchParams(), next });
   };
-  const isEditable = managed && queue === name && message?.body !== undefined;
+  const resolve = (/** @type {import('./resolve.js').Verb} */ verb) =>
+    openDialog(Resolve, { queue, verb, ids: [data.id] });
+  const job = { name: queue, id: data.id };
   return html`${name && (state || isFailedJob || route.value.query.size > 0) && html`<p class="way"><a href=${list} aria-keyshortcuts="u">${listName}</a></p>`}
     <div class="title">
       <h2>${message?.name && `${message.name} `}${data.id}</h2>
@@ -108,13 +102,13 @@ export function MessagePage({ name, id, cluster, managed }) {
       ${
         message &&
         html`<span class="buttons">
-        ${isEditable && html`<${Act} needs="produce" queue=${queue} does=${() => setOpen('edit')}>Edit and send…<//>`}
+        <${Act} queue=${queue} does=${() => openDialog(SendCopy, job)}>Edit and send…<//>
         ${
           isUnresolved(message) &&
-          html`<${Act} kind="first" queue=${queue} disabled=${message.past_deadline} shortcut="r" does=${() => setOpen('retry')}>Retry…<//>
-          <${Act} kind="minor" queue=${queue} shortcut="d" does=${() => setOpen('dismiss')}>Dismiss…<//>`
+          html`<${Act} kind="first" queue=${queue} disabled=${message.past_deadline} shortcut="r" does=${() => resolve('retry')}>Retry…<//>
+          <${Act} kind="minor" queue=${queue} shortcut="d" does=${() => resolve('dismiss')}>Dismiss…<//>`
         }
-        ${canResend && html`<${Act} queue=${queue} disabled=${message.past_deadline} shortcut="r" does=${() => setOpen('resend')}>Send again…<//>`}
+        ${canResend && html`<${Act} queue=${queue} disabled=${message.past_deadline} shortcut="r" does=${() => openDialog(Resend, job)}>Send again…<//>`}
         ${state && verbs(state, [message]).map((verb) => html`<${Act} kind=${KINDS[verb]} queue=${queue} shortcut=${SHORTCUTS[verb]} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
       </span>`
       }
@@ -133,11 +127,7 @@ export function MessagePage({ name, id, cluster, managed }) {
       message?.finished?.has_body === false
         ? html`<p class="quiet">History did not keep the body (${bytes(message.body_bytes)}).</p>`
         : message && html`<${Body} message=${message} />`
-    }
-    ${change && html`<${Change} plan=${change} closed=${closed} />`}
-    ${['retry', 'dismiss'].includes(open) && html`<${Resolve} plan=${{ queue, verb: open, ids: [data.id] }} closed=${resolved} />`}
-    ${open === 'edit' && html`<${Send} name=${queue} like=${message} close=${() => setOpen('')} />`}
-    ${open === 'resend' && html`<${Resend} name=${queue} id=${data.id} close=${() => setOpen('')} />`}`;
+    }`;
 }
 
 /** The copies that were sent of a finished message. @param {{queue: string, id: string, isRetry: boolean}} props */
@@ -145,7 +135,7 @@ function Copies({ queue, id, isRetry }) {
   const { data } = useLive(
     (stop) =>
       /** @type {Promise<import('../types.js').Messages>} */ (
-        request('GET', at`/queues/${queue}/search?label.resent_from=${id}`, { signal: stop, bodies: 3 })
+        get(at`/queues/${queue}/search?label.resent_from=${id}`, { signal: stop, bodies: 3 })
       ),
     id,
     { every: 15_000 },

@@ -1,10 +1,11 @@
 // Lists the messages of a queue in one state. The filter is part of the URL.
 
-import { request, at, now, problemOf } from '../api.js';
+import { at, get, now, problemOf } from '../api.js';
+import { Act, openDialog } from '../dialog.js';
 import { BriefError } from '../errors.js';
-import { useLive } from '../live.js';
+import { generation, useLive } from '../live.js';
 import { setbacks } from '../outcomes.js';
-import { Act, Empty, Fault, Moment, QueryForm, QuerySelect, dateTime } from '../parts.js';
+import { Empty, Fault, Moment, QueryForm, QuerySelect, dateTime } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { DASH, bytes, count, plural, span } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
@@ -64,7 +65,7 @@ async function load(name, query, signal) {
   const { order, ...params } = Object.fromEntries(query);
   /** @type {(more: Record<string, string>) => Promise<Messages>} */
   const list = (more) =>
-    request('GET', `${at`/queues/${name}/messages`}?${new URLSearchParams({ ...params, ...more })}`, {
+    get(`${at`/queues/${name}/messages`}?${new URLSearchParams({ ...params, ...more })}`, {
       signal,
       bodies: 3,
     });
@@ -137,7 +138,6 @@ export function MessagesPage({ name, cluster, queue }) {
   asked.set('state', state);
   const about = `${name}?${asked}`;
   const [chosen, setChosen] = useState(/** @type {Map<string, Message>} */ (new Map()));
-  const [change, setChange] = useState(/** @type {import('./change.js').Plan | undefined} */ (undefined));
   /** A plain tube disappears with its last job. @type {(error: unknown) => Messages & {note?: string}} */
   const emptyIfVanished = (error) => {
     if (queue?.managed !== false || problemOf(error).code !== 'queue_not_found') throw error;
@@ -145,27 +145,20 @@ export function MessagesPage({ name, cluster, queue }) {
   };
   const { data, problem, again } = useLive((stop) => load(name, asked, stop).catch(emptyIfVanished), about, {
     every: asked.has('order') ? 30_000 : 2_000,
-    hold: chosen.size > 0 || change !== undefined,
+    hold: chosen.size > 0,
   });
-  useEffect(() => setChosen(new Map()), [about]);
+  useEffect(() => setChosen(new Map()), [about, generation.value]);
   const filter = new URLSearchParams(asked);
   for (const part of ['state', 'cursor', 'order']) filter.delete(part);
   const plan = (/** @type {import('./change.js').Verb} */ verb) =>
-    setChange({ queue: name, verb, state, chosen: chosen.size ? [...chosen.values()] : undefined, filter });
+    openDialog(Change, { queue: name, verb, state, chosen: chosen.size ? [...chosen.values()] : undefined, filter });
   const planCause = (/** @type {import('./change.js').Verb} */ verb, /** @type {Record<string, string>} */ cause) =>
-    setChange({ queue: name, verb, state, filter: new URLSearchParams(cause) });
-  const [changes, setChanges] = useState(0);
-  const closed = (/** @type {boolean} */ isChanged) => {
-    setChange(undefined);
-    if (!isChanged) return;
-    setChanges(changes + 1);
-    setChosen(new Map());
-    again();
-  };
+    openDialog(Change, { queue: name, verb, state, filter: new URLSearchParams(cause) });
+  const listed = Math.max(data?.messages.length ?? 0, (filter.size === 0 && queue?.[state]) || 0);
   const whose = chosen.size ? plural(chosen.size, 'selected job') : filter.size ? 'all matches' : 'all jobs';
   return html`<${StateTabs} name=${name} queue=${queue} current=${tab} hidesReady=${holdsOnly} />
     ${held > 0 && !holdsOnly && html`<p class="quiet">${plural(held, 'dead letter')} of other queues can be found among the <a href=${tabLink(name, 'ready')}>ready jobs</a>.</p>`}
-    <div>${tab === 'dead' && filter.size === 0 && html`<${Causes} name=${name} state=${state} changes=${changes} act=${planCause} />`}</div>
+    <div>${tab === 'dead' && filter.size === 0 && html`<${Causes} name=${name} state=${state} act=${planCause} />`}</div>
     <${Filter} name=${name} tab=${tab} asked=${asked} messages=${data?.messages ?? []} />
     <${Fault} problem=${problem} again=${again} />
     <div>${
@@ -173,8 +166,8 @@ export function MessagesPage({ name, cluster, queue }) {
         ? html`<div class="bulk">
             <span>Apply to ${whose}:</span>
             ${verbs(state, data.messages).map((verb) => html`<${Act} kind=${verb === 'delete' ? 'small minor' : 'small'} shortcut=${SHORTCUTS[verb]} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
-            <${Save} name=${name} query=${new URLSearchParams([...filter, ['state', state]])} chosen=${[...chosen.values()]} />
-            ${chosen.size > 0 && html`<button type="button" class="small" onClick=${() => setChosen(new Map())}>Clear selection</button>`}
+            <${Save} name=${name} query=${new URLSearchParams([...filter, ['state', state]])} chosen=${[...chosen.values()]} listed=${listed} />
+            ${chosen.size > 0 && html`<button type="button" class="small" onClick=${() => setChosen(new Map())}>Clear selection</button><small>The list does not refresh while jobs are selected.</small>`}
           </div>
           <${List} name=${name} state=${tab} messages=${data.messages} cluster=${cluster} chosen=${chosen} choose=${setChosen} />`
         : data &&
@@ -189,8 +182,7 @@ export function MessagesPage({ name, cluster, queue }) {
       <small class="shortcuts">Keys: j and k move, x selects, X selects a range, r retries, m moves, d deletes, / filters</small>
       ${filter.size > 0 && html`<span>${plural(data.examined, 'job')} scanned for this page</span>`}
     </p>`
-    }</div>
-    ${change && html`<${Change} plan=${change} closed=${closed} />`}`;
+    }</div>`;
 }
 
 /** @type {Record<import('./change.js').Verb, string>} */

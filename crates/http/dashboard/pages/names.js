@@ -1,10 +1,11 @@
 // The jobs of some queues, grouped by their class or task.
 
-import { request, at, isDotName, now, problemOf } from '../api.js';
+import { at, get, isDotName, now, problemOf } from '../api.js';
+import { Act, openDialog } from '../dialog.js';
 import { brief } from '../errors.js';
 import { useLive } from '../live.js';
 import { failedAttemptsOfName } from '../outcomes.js';
-import { Act, Fault, Moment } from '../parts.js';
+import { Fault, Moment } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { DASH, count, millis, span } from '../text.js';
@@ -65,7 +66,7 @@ async function load(some, signal) {
   const rows = [];
   for (const queue of queues.filter((name) => !isDotName(name))) {
     try {
-      const scan = /** @type {Names} */ (await request('GET', at`/queues/${queue}/names`, { signal }));
+      const scan = /** @type {Names} */ (await get(at`/queues/${queue}/names`, { signal }));
       const hasNames = scan.names.some(({ name }) => name !== NO_NAME);
       if (hasNames) rows.push(...scan.names.map((job) => ({ ...job, queue, scan })));
     } catch (error) {
@@ -95,11 +96,6 @@ export function JobNames({ queues, total = 1, setFailedNames }) {
     every: REFRESH_MS,
     hold: wantsAll,
   });
-  const [dialog, setDialog] = useState(/** @type {unknown} */ (undefined));
-  const close = () => {
-    setDialog(undefined);
-    again();
-  };
   const rows = data?.rows ?? [];
   useEffect(() => setFailedNames?.(withFailedJobs(rows)), [data]);
   const isPartial = data !== undefined && !data.coversAll && data.scanned < total;
@@ -116,17 +112,14 @@ export function JobNames({ queues, total = 1, setFailedNames }) {
         ${wantsAll && html`<button type="button" class="small" disabled=${!data} onClick=${again}>${data ? 'Scan again' : 'Scanning…'}</button>`}
       </div>
       <${SkippedQueues} names=${data?.queues} />
-      ${rows.length > 0 && html`<${Table} all=${rows} showsQueue=${total > 1} open=${setDialog} close=${close} />`}
+      ${rows.length > 0 && html`<${Table} all=${rows} showsQueue=${total > 1} />`}
       ${data?.rows.length === 0 && html`<p class="quiet">No job in these queues has a name.</p>`}
     </section>`
-    }
-    ${dialog}`;
+    }`;
 }
 
-/** @typedef {{showsQueue: boolean, open: (dialog: unknown) => void, close: () => void}} LineOptions */
-
-/** @param {{all: Row[]} & LineOptions} props */
-function Table({ all, ...options }) {
+/** @param {{all: Row[], showsQueue: boolean}} props */
+function Table({ all, showsQueue }) {
   const [order, setOrder] = useState(/** @type {Column | undefined} */ (undefined));
   const rank = (/** @type {Row} */ row) => (order ? (order.value(row) ?? -1) : row.ready + unresolved(row));
   const [rows, more] = useShowMore(
@@ -145,7 +138,7 @@ function Table({ all, ...options }) {
     <button type="button" class="sort" onClick=${() => setOrder(column)}>${column.label}</button> <small>${column.period}</small></th>`;
   return html`<div class="scrolls"><table class="list names">
       <thead><tr><th scope="col">Job</th>${columns.map(heading)}<th scope="col"><span class="hidden">Actions</span></th></tr></thead>
-      <tbody>${rows.map((row) => html`<${Line} key=${`${row.queue} ${row.name}`} row=${row} columns=${columns} ...${options} />`)}</tbody>
+      <tbody>${rows.map((row) => html`<${Line} key=${`${row.queue} ${row.name}`} row=${row} columns=${columns} showsQueue=${showsQueue} />`)}</tbody>
     </table></div>
     <p class="pages">
       ${more}
@@ -156,8 +149,8 @@ function Table({ all, ...options }) {
     </p>`;
 }
 
-/** @param {{row: Row, columns: Column[]} & LineOptions} props */
-function Line({ row, columns, showsQueue, open, close }) {
+/** @param {{row: Row, columns: Column[], showsQueue: boolean}} props */
+function Line({ row, columns, showsQueue }) {
   const { queue, name, last_error: last, scan } = row;
   const cell = (/** @type {Column} */ { label, period, value, link, needsHistory, format = count }) => {
     const number = needsHistory && scan.history_s === undefined ? undefined : value(row);
@@ -168,9 +161,9 @@ function Line({ row, columns, showsQueue, open, close }) {
       ${number && page ? html`<a href=${to(['queues', queue, page], { state, name })}>${text}</a>` : text}
     </td>`;
   };
-  const plan = { queue, verb: 'retry', filter: new URLSearchParams({ name }) };
-  const retryDead = () => open(html`<${Change} plan=${{ ...plan, state: 'dead' }} closed=${close} />`);
-  const retryFailed = () => open(html`<${Resolve} plan=${plan} closed=${close} />`);
+  const filter = new URLSearchParams({ name });
+  const retryDead = () => openDialog(Change, { queue, verb: 'retry', state: 'dead', filter });
+  const retryFailed = () => openDialog(Resolve, { queue, verb: 'retry', filter });
   return html`<tr>
     <th scope="row">
       <a href=${to(['queues', queue, 'search'], { name })}>${name}</a>

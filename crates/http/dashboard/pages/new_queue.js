@@ -1,9 +1,10 @@
 // Creates queues. Unlike the API's default, none of them drops messages.
 
-import { request, at, problemOf } from '../api.js';
-import { Dialog, Fault, Field, notify } from '../parts.js';
-import { go, to } from '../route.js';
-import { html, useState } from '../ui.js';
+import { ActionButton, ActionDialog, useAction, useFields } from '../action.js';
+import { at } from '../api.js';
+import { Field } from '../parts.js';
+import { to } from '../route.js';
+import { html } from '../ui.js';
 
 const DAY_S = 86_400;
 
@@ -17,47 +18,45 @@ export const POLICIES = {
 /** The settings of `trellis tubes convert`. */
 const TUBE_SETTINGS = { max_retries: null, retry_delay_s: 0, history_s: DAY_S, failed_history_s: 7 * DAY_S };
 
-/** Creates a queue, or converts the plain tube of that name. @param {string} name @param {keyof POLICIES} policy */
-export async function createQueue(name, policy) {
+/**
+ * Creates a queue, or converts the plain tube of that name.
+ * @param {import('../action.js').Write} write
+ * @param {string} name
+ * @param {keyof POLICIES} policy
+ * @returns {Promise<import('../types.js').Queue>}
+ */
+export function createQueue(write, name, policy) {
   const settings = policy === 'tube' ? TUBE_SETTINGS : {};
-  await request('PUT', at`/queues/${name}`, {
-    json: { ...settings, exhausted: 'bury' },
-    headers: { 'if-none-match': '*' },
-  });
+  return write('PUT', at`/queues/${name}`, { json: { ...settings, exhausted: 'bury' }, isNew: true });
 }
 
-/** @param {{close: () => void}} props */
-export function NewQueue({ close }) {
-  const [name, setName] = useState('');
-  const [policy, setPolicy] = useState(/** @type {keyof POLICIES} */ ('tube'));
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  const make = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    try {
-      await createQueue(name, policy);
-      notify(`Created ${name}`);
-      close();
-      go(to(['queues', name, 'settings']));
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
+/** Creates a queue that a form needs. @param {{name: string, created: () => void}} props */
+export function CreateMissingQueue({ name, created }) {
+  const submit = async (/** @type {import('../action.js').Attempt} */ { write }) => {
+    const queue = await createQueue(write, name, 'retries');
+    created();
+    return { notice: `Created ${queue.name}. Now save again.` };
   };
-  return html`<${Dialog} title="New queue" close=${close}>
-    <form onSubmit=${make}>
-      <${Field} label="Name" hint="Letters, digits and + / ; . $ _ ( ) -. An existing tube with this name is converted and keeps its jobs.">
-        <input required maxlength="200" autofocus value=${name} onInput=${(/** @type {any} */ event) => setName(event.target.value)} />
-      <//>
-      <${Field} label="Retries are decided by" hint=${POLICIES[policy]}>
-        <select value=${policy} onChange=${(/** @type {any} */ event) => setPolicy(event.target.value)}>
-          <option value="tube">the workers, as in Laravel</option>
-          <option value="retries">Trellis, as for webhooks</option>
-        </select>
-      <//>
-      <${Fault} problem=${problem} />
-      <div class="buttons">
-        <button type="button" onClick=${close}>Cancel</button>
-        <button class="first">Create</button>
-      </div>
-    </form>
+  return html`<${ActionButton} queue=${name} hint=${POLICIES.retries} submit=${submit}>Create queue ${name}<//>`;
+}
+
+export function NewQueue() {
+  const [{ name, policy }, field] = useFields({ name: '', policy: /** @type {keyof POLICIES} */ ('tube') });
+  const action = useAction({
+    submit: async ({ write }) => {
+      const queue = await createQueue(write, name, policy);
+      return { notice: `Created ${queue.name}`, next: to(['queues', queue.name, 'settings']) };
+    },
+  });
+  return html`<${ActionDialog} action=${action} title="New queue" label="Create">
+    <${Field} label="Name" hint="Letters, digits and + / ; . $ _ ( ) -. An existing tube with this name is converted and keeps its jobs.">
+      <input required maxlength="200" autofocus ...${field('name')} />
+    <//>
+    <${Field} label="Retries are decided by" hint=${POLICIES[policy]}>
+      <select ...${field('policy')}>
+        <option value="tube">the workers, as in Laravel</option>
+        <option value="retries">Trellis, as for webhooks</option>
+      </select>
+    <//>
   <//>`;
 }

@@ -1,11 +1,12 @@
 // The first page: what needs attention, and the length, workers and wait of each queue. Job names
 // and throughput follow.
 
-import { at, downSince, request } from '../api.js';
-import { useLive } from '../live.js';
+import { at, get } from '../api.js';
+import { staleFor, useLive } from '../live.js';
 import { Command, Fault, Missing, Tile } from '../parts.js';
 import { to } from '../route.js';
 import { DASH, count, plural } from '../text.js';
+import { token } from '../token.js';
 import { html, useState } from '../ui.js';
 import { loadTrend, sum } from './activity.js';
 import { Throughput } from './chart.js';
@@ -26,8 +27,7 @@ const STATS_REFRESH_MS = 15_000;
 /** @param {{activity?: Activity, cluster?: Cluster, isClusterStale: boolean, Names?: unknown}} props `Names` is loaded later. */
 export function OverviewPage({ activity, cluster, isClusterStale, Names }) {
   const { data, problem, again } = useLive(
-    (signal) =>
-      /** @type {Promise<Queues>} */ (request('GET', `/queues?sort=backlog&limit=${QUEUES_SHOWN}`, { signal })),
+    (signal) => /** @type {Promise<Queues>} */ (get(`/queues?sort=backlog&limit=${QUEUES_SHOWN}`, { signal })),
     'overview',
   );
   const attention = useAttention();
@@ -48,9 +48,9 @@ export function OverviewPage({ activity, cluster, isClusterStale, Names }) {
     <${Missing} shards=${data?.silent_groups} />
     ${problem?.code === 'not_allowed' && html`<${ByName} />`}
     <${Attention} data=${attention.data} nodes=${clusterConcerns(cluster)} others=${others} failedNames=${failedNames}>
-      <${Verdict} list=${attention.data && data} hasFailed=${Boolean(failure || downSince.value)} cluster=${isClusterStale ? undefined : cluster} />
+      <${Verdict} list=${attention.data && data} hasFailed=${Boolean(failure) || staleFor.value !== undefined} cluster=${isClusterStale ? undefined : cluster} />
     <//>
-    ${totals?.sent === 0 && html`<${First} />`}
+    ${totals?.sent === 0 && !token.value && html`<${First} />`}
     ${
       totals &&
       html`<${Tiles} totals=${totals} trend=${activity?.trend} mayHaveFailedJobs=${mayHaveFailedJobs} hasOnlyTubes=${hasOnlyTubes} mayHaveTubes=${isPartial || queues.some((queue) => !queue.managed)} />
@@ -86,7 +86,7 @@ function chooseQueues(troubled, longest) {
 function useStats(queues) {
   const managed = queues.filter((queue) => queue.managed);
   const load = (/** @type {AbortSignal} */ signal) =>
-    Promise.allSettled(managed.map(async ({ name }) => request('GET', at`/queues/${name}/stats`, { signal })));
+    Promise.allSettled(managed.map(async ({ name }) => get(at`/queues/${name}/stats`, { signal })));
   const { data = [] } = useLive(load, managed.length > 0 ? 'some' : 'none', { every: STATS_REFRESH_MS });
   return new Map(
     data.flatMap((result) => (result.status === 'fulfilled' ? [[result.value.queue.name, result.value]] : [])),
@@ -147,7 +147,7 @@ function Trend({ activity }) {
   </div>`;
 }
 
-/** Shown until the first message is sent. */
+/** Shown until the first message is sent. Its commands work only where no token is needed. */
 function First() {
   const url = new URL('v1/queues/example', location.href.split('#')[0]).href;
   return html`<section class="empty">

@@ -1,13 +1,13 @@
 // The page of one queue or plain tube: its overview, tabs and actions.
 
-import { request, at, problemOf } from '../api.js';
+import { at, get } from '../api.js';
+import { Act, openDialog } from '../dialog.js';
 import { BriefError, brief } from '../errors.js';
 import { useLive } from '../live.js';
-import { Act, Dialog, Fault, Field, Moment, Tile, notify, withCode } from '../parts.js';
+import { Empty, Fault, Moment, Tile, withCode } from '../parts.js';
 import { route, to } from '../route.js';
 import { bytes, count, pauseLeft, span } from '../text.js';
-import { html, useState } from '../ui.js';
-import { DURATION_INPUT, parseDuration } from '../units.js';
+import { html, useRef } from '../ui.js';
 import { ConsumerLine } from './consumer.js';
 import { FailedJobsPage } from './failed_jobs.js';
 import { History, Totals } from './history.js';
@@ -15,8 +15,8 @@ import { KeysPage } from './keys.js';
 import { MessagePage } from './message.js';
 import { MessagesPage } from './messages.js';
 import { JobNames } from './names.js';
+import { Pause, PauseButton } from './pause.js';
 import { Percentiles } from './percentiles.js';
-import { setPaused } from './queue_table.js';
 import { SearchPage } from './search.js';
 import { Send } from './send.js';
 import { Plain, SettingsPage } from './settings_form.js';
@@ -39,7 +39,7 @@ import { WorkersPage } from './workers.js';
 /** @param {{name: string, rest: string[], cluster?: import('../types.js').Cluster}} props */
 export function QueuePage({ name, rest, cluster }) {
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<Stats>} */ (request('GET', at`/queues/${name}/stats`, { signal: stop })),
+    (stop) => /** @type {Promise<Stats>} */ (get(at`/queues/${name}/stats`, { signal: stop })),
     name,
   );
   const [page = '', id] = rest;
@@ -50,42 +50,38 @@ export function QueuePage({ name, rest, cluster }) {
   const isPlain = queue?.managed === false;
   const FailedPage = isPlain ? Plain : FailedJobsPage;
   const ListPage = route.value.query.get('state') === 'failed' ? FailedPage : MessagesPage;
+  const wasPlain = useRef(false);
+  if (queue) wasPlain.current = isPlain;
+  const isGone = ['queue_not_found', 'name'].includes(problem?.code ?? '');
   return html`<p class="way"><a href=${to(['queues'])}>Queues</a></p>
-    <${Heading} name=${name} queue=${queue} again=${again} />
+    <${Heading} name=${name} queue=${queue} />
     ${
-      ['queue_not_found', 'name'].includes(problem?.code ?? '') && !queue
-        ? html`<${Fault} problem=${problem} again=${again} />`
-        : html`<nav class="tabs" aria-label=${name}>
-          ${tab('', 'Overview')}${tab('messages', 'Jobs', { state: firstState })}${tab('search', 'Search')}
-          ${tab('workers', 'Workers')}${queue?.managed && tab('keys', 'Keys')}${tab('settings', 'Settings')}
-        </nav>
-        <${Fault} problem=${problem} again=${again} />
-        ${page === 'messages' && !id && (queue || problem) && html`<${ListPage} name=${name} cluster=${cluster} queue=${queue} again=${again} />`}
-        ${page === 'messages' && id && html`<${MessagePage} key=${id} name=${name} id=${id} cluster=${cluster} managed=${queue?.managed} />`}
+      !isGone &&
+      html`<nav class="tabs" aria-label=${name}>
+        ${tab('', 'Overview')}${tab('messages', 'Jobs', { state: firstState })}${tab('search', 'Search')}
+        ${tab('workers', 'Workers')}${queue?.managed && tab('keys', 'Keys')}${tab('settings', 'Settings')}
+      </nav>`
+    }
+    ${
+      isGone && wasPlain.current
+        ? html`<${Empty}>This plain tube has no jobs left. It reappears with its next job.<//>`
+        : html`<${Fault} problem=${problem} again=${again} />`
+    }
+    ${page === 'messages' && id && html`<${MessagePage} key=${id} name=${name} id=${id} cluster=${cluster} />`}
+    ${
+      !problem?.isRefusal &&
+      html`${page === 'messages' && !id && (queue || problem) && html`<${ListPage} name=${name} cluster=${cluster} queue=${queue} />`}
         ${page === 'search' && html`<${SearchPage} name=${name} isPlain=${isPlain} cluster=${cluster} />`}
         ${page === 'workers' && html`<${WorkersPage} queue=${name} />`}
-        ${page === 'keys' && queue && (queue.managed ? html`<${KeysPage} queue=${queue} />` : html`<${Plain} name=${name} again=${again} />`)}
-        ${page === 'settings' && queue && html`<${SettingsPage} queue=${queue} again=${again} />`}
-        ${page === '' && data && html`<${Overview} stats=${data} again=${again} />`}`
+        ${page === 'keys' && queue && (queue.managed ? html`<${KeysPage} queue=${queue} />` : html`<${Plain} name=${name} />`)}
+        ${page === 'settings' && queue && html`<${SettingsPage} queue=${queue} />`}
+        ${page === '' && data && html`<${Overview} stats=${data} />`}`
     }`;
 }
 
-/** @param {{name: string, queue?: Queue, again: () => void}} props */
-function Heading({ name, queue, again }) {
-  const [open, setOpen] = useState('');
+/** @param {{name: string, queue?: Queue}} props */
+function Heading({ name, queue }) {
   const isPaused = Boolean(queue?.pause_left_s);
-  const close = () => {
-    setOpen('');
-    again();
-  };
-  const resume = async () => {
-    try {
-      await setPaused(name, false);
-    } catch (error) {
-      notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
-    }
-    again();
-  };
   return html`<div class="title">
       <h1>${name}</h1>
       ${queue && !queue.managed && html`<span class="tag" title="A plain beanstalkd tube, without a queue policy">tube</span>`}
@@ -95,17 +91,15 @@ function Heading({ name, queue, again }) {
       ${
         queue &&
         html`<span class="buttons">
-        <${Act} needs="produce" does=${() => setOpen('send')}>Send a job<//>
-        ${isPaused ? html`<${Act} does=${resume}>Resume<//>` : html`<${Act} does=${() => setOpen('pause')}>Pause<//>`}
+        <${Act} needs="produce" does=${() => openDialog(Send, { name })}>Send a job<//>
+        ${isPaused ? html`<${PauseButton} queue=${queue} />` : html`<${Act} does=${() => openDialog(Pause, { name })}>Pause<//>`}
       </span>`
       }
-    </div>
-    ${open === 'send' && html`<${Send} name=${name} isTube=${!queue?.managed} close=${close} />`}
-    ${open === 'pause' && html`<${Pause} name=${name} close=${close} />`}`;
+    </div>`;
 }
 
-/** @param {{stats: Stats, again: () => void}} props */
-function Overview({ stats: { queue, totals, per_minute: rates, wait, run }, again }) {
+/** @param {{stats: Stats}} props */
+function Overview({ stats: { queue, totals, per_minute: rates, wait, run } }) {
   const { name, settings, status, last_failure: last } = queue;
   const inState = (/** @type {string} */ state) => to(['queues', name, 'messages'], { state });
   const dead = deadLetters(queue);
@@ -137,7 +131,7 @@ function Overview({ stats: { queue, totals, per_minute: rates, wait, run }, agai
     <${ConsumerLine} queue=${queue} />
     ${
       settings?.dead_letter_queue &&
-      html`<p>Jobs that exhaust their retries move to <a href=${to(['queues', settings.dead_letter_queue])}>${settings.dead_letter_queue}</a>.${' '}
+      html`<p>${settings.max_retries === null ? 'There is no retry limit, so only jobs that a worker rejects' : 'Jobs that exhaust their retries'} move to <a href=${to(['queues', settings.dead_letter_queue])}>${settings.dead_letter_queue}</a>.${' '}
       <a href=${inState('dead')}>View dead letters</a></p>`
     }
     <${JobNames} key=${queue.managed} queues=${[name]} />
@@ -145,34 +139,6 @@ function Overview({ stats: { queue, totals, per_minute: rates, wait, run }, agai
     ${
       queue.managed && totals
         ? html`<div class="panels block"><${Totals} totals=${totals} rates=${rates} /><div><${Percentiles} wait=${wait} run=${run} />${facts}</div></div>`
-        : html`${facts}<${Plain} name=${name} again=${again} />`
+        : html`${facts}<${Plain} name=${name} />`
     }`;
-}
-
-/** @param {{name: string, close: () => void}} props */
-function Pause({ name, close }) {
-  const [duration, setDuration] = useState('');
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  const pause = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    const time = duration ? { for_s: Math.max(1, parseDuration(duration)) } : {};
-    try {
-      await request('POST', at`/queues/${name}/pause`, { json: time });
-      notify(`Paused ${name}`);
-      close();
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-  };
-  return html`<${Dialog} title=${`Pause ${name}`} close=${close}>
-    <form onSubmit=${pause}>
-      <p>A paused queue accepts jobs but delivers none. Running jobs are unaffected.</p>
-      <${Field} label="Duration" hint="Such as 15 min. Leave empty to pause until resumed.">
-        <input ...${DURATION_INPUT} autofocus value=${duration}
-          onInput=${(/** @type {any} */ event) => setDuration(event.target.value)} />
-      <//>
-      <${Fault} problem=${problem} />
-      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Pause</button></div>
-    </form>
-  <//>`;
 }

@@ -1,23 +1,13 @@
 // The table of queues and plain tubes, and the forms that open a queue or message directly.
 
-import { request, at, problemOf } from '../api.js';
 import { failedAttemptsLastHour } from '../outcomes.js';
-import { Act, Field, notify } from '../parts.js';
+import { Field } from '../parts.js';
 import { go, to } from '../route.js';
 import { count, millis, pauseLeft, span } from '../text.js';
 import { html, useState } from '../ui.js';
 import { StatusTag, backlog, deadLetters, failuresLink, longestWait, workerCount } from './status.js';
 
 /** @typedef {import('../types.js').Summary} Summary */
-
-/**
- * @param {string} name
- * @param {boolean} pause
- */
-export async function setPaused(name, pause) {
-  await request('POST', pause ? at`/queues/${name}/pause` : at`/queues/${name}/resume`);
-  notify(pause ? `Paused ${name}: it accepts jobs but delivers none` : `Resumed ${name}`);
-}
 
 /** For a token that can read some queues but not list them. */
 export function ByName() {
@@ -150,10 +140,10 @@ const COLUMNS = [
 const STEADY_COLUMNS = 3;
 
 /**
- * @param {{queues: Row[], again?: () => void}} props `again` reloads the list. Without it, rows
+ * @param {{queues: Row[], Actions?: unknown}} props `Actions` renders the last cell of a row. Without it, rows
  * have no actions, which is safer in a table whose rows change places.
  */
-export function QueueTable({ queues, again }) {
+export function QueueTable({ queues, Actions }) {
   const columns = COLUMNS.filter(({ isNeeded }) => !isNeeded || queues.some(isNeeded));
   const row = (/** @type {Row} */ queue) => html`<tr key=${queue.name}>
     <th scope="row">
@@ -163,14 +153,14 @@ export function QueueTable({ queues, again }) {
       <${StatusTag} status=${queue.status} />
     </th>
     ${columns.map((column, i) => html`<${Cell} key=${column.label} queue=${queue} column=${column} isSteady=${i < STEADY_COLUMNS} />`)}
-    ${again && html`<${Actions} queue=${queue} again=${again} />`}
+    ${Actions && html`<${Actions} queue=${queue} />`}
   </tr>`;
   return html`<div class="scrolls"><table class="list queues">
     <thead>
       <tr>
         <th scope="col">Queue</th>
         ${columns.map(({ label, period }) => html`<th scope="col" class="number">${label} <small>${period}</small></th>`)}
-        ${again && html`<th scope="col"><span class="hidden">Actions</span></th>`}
+        ${Actions && html`<th scope="col"><span class="hidden">Actions</span></th>`}
       </tr>
     </thead>
     <tbody>${queues.map(row)}</tbody>
@@ -195,25 +185,5 @@ function Cell({ queue, column: { label, period, value, text, link, isAlarming },
   const tone = isAlarming?.(queue) ? 'error' : number ? '' : emptyTone;
   return html`<td class=${`number ${tone}`} data-label=${label.toLowerCase()} data-period=${period}>
     ${number && link ? html`<a href=${link(queue)}>${shown}</a>` : shown}
-  </td>`;
-}
-
-/** @param {{queue: Summary, again: () => void}} props */
-function Actions({ queue, again }) {
-  const { name } = queue;
-  const isPaused = queue.pause_left_s > 0;
-  const toggle = async () => {
-    try {
-      await setPaused(name, !isPaused);
-    } catch (error) {
-      notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
-    }
-    again();
-  };
-  return html`<td class="actions">
-    <a href=${to(['queues', name, 'search'])} aria-label=${`Search ${name}`}>Search</a>
-    <${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Resume delivery' : 'Stop delivery, but keep accepting jobs'}>
-      ${isPaused ? 'Resume' : 'Pause'}<span class="hidden"> ${name}</span>
-    <//>
   </td>`;
 }

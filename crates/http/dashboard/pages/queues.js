@@ -1,13 +1,15 @@
 // All queues and plain tubes, one page at a time. The filter is part of the URL.
 
-import { request } from '../api.js';
+import { get } from '../api.js';
+import { Act, openDialog } from '../dialog.js';
 import { useLive } from '../live.js';
 import { failedAttemptsLastHour } from '../outcomes.js';
-import { Act, Empty, Fault, Missing, QueryForm, QuerySelect } from '../parts.js';
+import { Empty, Fault, Missing, QueryForm, QuerySelect } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { count } from '../text.js';
-import { html, useState } from '../ui.js';
+import { html } from '../ui.js';
 import { NewQueue } from './new_queue.js';
+import { PauseButton } from './pause.js';
 import { ByName, FindForm, QueueTable } from './queue_table.js';
 import { Attention, backlog, hasName, useAttention } from './status.js';
 
@@ -43,7 +45,7 @@ const SORT_VALUES = {
  */
 export async function loadQueues({ name, prefix = '', sort = '', cursor = '' }, signal) {
   /** @type {(params: Record<string, string>) => Promise<Queues>} */
-  const list = (params) => request('GET', `/queues?${new URLSearchParams(params)}`, { signal });
+  const list = (params) => get(`/queues?${new URLSearchParams(params)}`, { signal });
   const value = SORT_VALUES[sort];
   // The API ranks by its raw counters, which can differ from the numbers shown.
   const sorted = (/** @type {Queues} */ its) =>
@@ -64,7 +66,6 @@ export async function loadQueues({ name, prefix = '', sort = '', cursor = '' }, 
 export function QueuesPage() {
   const query = Object.fromEntries(route.value.query);
   const { name = '', prefix = '', sort, cursor } = query;
-  const [isNew, setNew] = useState(false);
   const { data, problem, again } = useLive((stop) => loadQueues(query, stop), route.value.query.toString(), {
     every: name ? 5_000 : 2_000,
   });
@@ -75,7 +76,7 @@ export function QueuesPage() {
   return html`<div class="title">
       <h1>Queues</h1>
       ${data && html`<span class="quiet">${count(data.totals.queues)} in all</span>`}
-      <${Act} kind="first" does=${() => setNew(true)}>New queue<//>
+      <${Act} kind="first" does=${() => openDialog(NewQueue, {})}>New queue<//>
     </div>
     <${Missing} shards=${data?.silent_groups} />
     <${Attention} data=${attention.data} name=${name} />
@@ -94,7 +95,7 @@ export function QueuesPage() {
       data &&
       html`${
         data.queues.length > 0
-          ? html`<${QueueTable} queues=${data.queues} again=${again} />`
+          ? html`<${QueueTable} queues=${data.queues} Actions=${Actions} />`
           : html`<${Empty}>${data.next ? 'No matches so far. Try the next page.' : 'No queue has such a name.'} <a href=${to(['queues'])}>Show all</a><//>`
       }
       <p class="pages">
@@ -103,6 +104,11 @@ export function QueuesPage() {
         ${name && data.next && html`<span>Not all names have been searched.</span>`}
         ${sort && !name && data.queues.length >= PAGE_SIZE && html`<span>Showing the first ${PAGE_SIZE}.</span>`}
       </p>`
-    }</div>
-    ${isNew && html`<${NewQueue} close=${() => setNew(false)} />`}`;
+    }</div>`;
 }
+
+/** @param {{queue: Summary}} props */
+const Actions = ({ queue }) => html`<td class="actions">
+  <a href=${to(['queues', queue.name, 'search'])} aria-label=${`Search ${queue.name}`}>Search</a>
+  <${PauseButton} queue=${queue} isRow />
+</td>`;

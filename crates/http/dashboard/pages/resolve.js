@@ -1,10 +1,12 @@
 // The dialog that retries or dismisses failed jobs. The service decides which of them still need to run.
 
-import { request, at, problemOf } from '../api.js';
-import { Act, Dialog, Fault, withCode } from '../parts.js';
-import { count, plural, sentence } from '../text.js';
-import { html, useEffect, useRef, useState } from '../ui.js';
-import { Criteria, filterJson } from './change.js';
+import { ActionDialog, preview, useAction } from '../action.js';
+import { at } from '../api.js';
+import { Act, openDialog } from '../dialog.js';
+import { withCode } from '../parts.js';
+import { plural, sentence } from '../text.js';
+import { html, useState } from '../ui.js';
+import { Criteria, Progress as ProgressBar, bulkReport, filterJson } from './change.js';
 
 /** @typedef {import('../types.js').FailedJobProgress} Progress */
 /** @typedef {'retry' | 'dismiss'} Verb */
@@ -65,17 +67,18 @@ function selectionsOf({ expired, ids, filter }) {
 
 /**
  * Yields the response to each of the requests that a plan takes.
+ * @param {import('../action.js').Write} send
  * @param {Plan} plan
  * @param {{dry_run?: boolean, force?: boolean, cursor?: string}} options
  * @returns {AsyncGenerator<Progress>}
  */
-async function* responses(plan, options) {
+async function* responses(send, plan, options) {
   for (const selection of selectionsOf(plan)) {
     let { cursor } = options;
     do {
       const json = { ...selection, ...options, cursor };
       const page = /** @type {Progress} */ (
-        await request('POST', at`/queues/${plan.queue}/failed-jobs/${plan.verb}`, { json })
+        await send('POST', at`/queues/${plan.queue}/failed-jobs/${plan.verb}`, { json })
       );
       yield page;
       cursor = page.next;
@@ -90,13 +93,13 @@ function effectOf({ verb, expired, ids, filter }) {
   return WORDS[verb].effect + (includesExpired ? ' Any expired failed jobs are dismissed too.' : '');
 }
 
-/** @param {{queue: import('../types.js').Summary, open: (plan: Plan) => void}} props */
-export function ExpiredJobs({ queue: { name, expired_failed_jobs: expired }, open }) {
+/** @param {{queue: import('../types.js').Summary}} props */
+export function ExpiredJobs({ queue: { name, expired_failed_jobs: expired } }) {
   if (!expired) return null;
   return html`<p class="health neutral">
     <strong>${plural(expired, 'failed job')} of ${name} expired from history unresolved.</strong> Check your framework’s own
     list, such as <code>php artisan queue:failed</code>.${' '}
-    <${Act} kind="small" queue=${name} does=${() => open({ queue: name, verb: 'dismiss', expired: true })}>Dismiss expired…<//>
+    <${Act} kind="small" queue=${name} does=${() => openDialog(Resolve, { queue: name, verb: 'dismiss', expired: true })}>Dismiss expired…<//>
   </p>`;
 }
 
@@ -120,88 +123,51 @@ function Unchecked({ progress: { unchecked, unchecked_reason: reason = '' }, chi
   </div>`;
 }
 
-/** @param {{plan: Plan, closed: (isChanged: boolean) => void}} props */
-export function Resolve({ plan, closed }) {
-  const [expected, setExpected] = useState(/** @type {Progress | undefined} */ (undefined));
+/** @param {Plan} plan */
+export function Resolve(plan) {
   const [actual, setActual] = useState(/** @type {Progress | undefined} */ (undefined));
-  const [step, setStep] = useState(/** @type {'confirming' | 'running' | 'finished'} */ ('confirming'));
   const [force, setForce] = useState(false);
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  const isStopped = useRef(false);
-  const stop = () => void (isStopped.current = true);
-
-  const dryRun = async () => {
-    let sum = NOTHING;
-    for await (const page of responses(plan, { dry_run: true })) {
-      if (isStopped.current) return;
-      sum = add(sum, page);
-    }
-    setExpected(sum);
-  };
-  useEffect(() => {
-    dryRun().catch((error) => setProblem(problemOf(error)));
-    return stop;
-  }, []);
-
-  const run = async () => {
-    // After an error, the action restarts from the beginning. It counts the skipped jobs again, so
-    // their counts are reset. Resolved jobs are not selected again, so their counts are kept.
-    let sum = { ...NOTHING, done: actual?.done ?? 0, superseded: actual?.superseded ?? 0 };
-    isStopped.current = false;
-    setActual(sum);
-    setProblem(undefined);
-    setStep('running');
-    try {
+  const words = WORDS[plan.verb];
+  const action = useAction({
+    read: async (signal) => {
+      /** @type {import('../action.js').Write} */
+      const send = (method, path, options) => preview(method, path, { ...options, signal });
+      let sum = NOTHING;
+      for await (const page of responses(send, plan, { dry_run: true })) sum = add(sum, page);
+      return sum;
+    },
+    submit: async (attempt, { start }) => {
+      // After an error, the action restarts from the beginning. It counts the skipped jobs again, so
+      // their counts are reset. Resolved jobs are not selected again, so their counts are kept.
+      let sum = { ...NOTHING, done: actual?.done ?? 0, superseded: actual?.superseded ?? 0 };
+      setActual(sum);
       // This cursor leaves out the jobs that have failed since the user saw the count.
-      for await (const page of responses(plan, { force, cursor: expected?.start })) {
+      for await (const page of responses(attempt.write, plan, { force, cursor: start })) {
         sum = add(sum, page);
         setActual(sum);
-        if (isStopped.current) break;
+        if (attempt.isStopped()) break;
       }
-      setStep('finished');
-    } catch (error) {
-      setProblem(problemOf(error));
-      setStep('confirming');
-    }
-  };
-
-  const words = WORDS[plan.verb];
+      const details = html`<${Skipped} progress=${sum} /><${Unchecked} progress=${sum}>Such jobs were not retried.<//>`;
+      return { report: bulkReport(attempt, words.past, sum.done, details) };
+    },
+  });
+  const expected = action.subject ?? NOTHING;
   const matches =
-    expected &&
     expected.done + expected.superseded + expected.unchecked + expected.without_body + (expected.past_deadline ?? 0);
-  const close = () => closed(actual !== undefined || matches === 0);
-  if (step === 'finished' && actual) {
-    // The new key remounts the dialog, so that its button gets the focus.
-    return html`<${Dialog} key="finished" title=${`${words.past} ${plural(actual.done, 'job')}`} close=${close}>
-      <${Skipped} progress=${actual} />
-      <${Unchecked} progress=${actual}>Such jobs were not retried.<//>
-      ${isStopped.current && html`<p>Stopped. Any remaining jobs are unchanged.</p>`}
-      <div class="buttons"><button type="button" class="first" autofocus onClick=${close}>Close</button></div>
-    <//>`;
-  }
-  const isRunning = step === 'running';
-  const total = expected ? expected.done + (force ? expected.unchecked : 0) : 0;
-  const onlySupersedes = total === 0 && Boolean(expected?.superseded);
-  const label = onlySupersedes ? 'Mark as superseded' : total ? `${words.title} ${plural(total, 'job')}` : words.title;
-  return html`<${Dialog} title=${`${words.title} failed jobs in ${plan.queue}`} close=${close} busy=${isRunning}>
+  const total = expected.done + (force ? expected.unchecked : 0);
+  const onlySupersedes = total === 0 && expected.superseded > 0;
+  const first = onlySupersedes ? 'Mark as superseded' : total ? `${words.title} ${plural(total, 'job')}` : words.title;
+  const label = actual && !action.isBusy ? 'Continue' : first;
+  return html`<${ActionDialog} action=${action} title=${`${words.title} failed jobs in ${plan.queue}`} label=${matches > 0 && label}
+    kind=${plan.verb === 'retry' ? 'first' : 'danger'} disabled=${total === 0 && !onlySupersedes} canStop>
     ${plan.filter && html`<${Criteria} filter=${plan.filter} />`}
     <p>${matches === 0 ? 'No matching failed jobs remain.' : effectOf(plan)}</p>
-    ${!expected && !problem && html`<p role="status">Counting…</p>`}
-    ${
-      expected &&
-      html`<${Skipped} progress=${expected} />
-      <${Unchecked} progress=${expected}>
-        <label class="tick">
-          <input type="checkbox" checked=${force} disabled=${isRunning} onChange=${() => setForce(!force)} /> Retry anyway, at the risk of repeating work
-        </label>
-      <//>`
-    }
-    ${actual && html`<p><progress max=${total} value=${actual.done} aria-label="Progress"></progress> ${count(actual.done)} of ${count(total)}</p>`}
-    <${Fault} problem=${problem} />
-    <div class="buttons">
-      <button type="button" onClick=${isRunning ? stop : close}>${isRunning ? 'Stop' : 'Cancel'}</button>
-      <button type="button" class=${plan.verb === 'retry' ? 'first' : 'danger'} onClick=${run}
-        disabled=${isRunning || (total === 0 && !onlySupersedes)}>${actual && !isRunning ? 'Continue' : label}</button>
-    </div>
+    <${Skipped} progress=${expected} />
+    <${Unchecked} progress=${expected}>
+      <label class="tick">
+        <input type="checkbox" checked=${force} disabled=${action.isBusy} onChange=${() => setForce(!force)} /> Retry anyway, at the risk of repeating work
+      </label>
+    <//>
+    ${Boolean(actual?.done) && html`<${ProgressBar} done=${actual?.done} total=${total} />`}
   <//>`;
 }

@@ -1,7 +1,7 @@
 // Runs a search. The server bounds the work of each request, so a page can be empty and still have a successor.
 
-import { request, at, isDotName, problemOf } from '../api.js';
-import { token } from '../token.js';
+import { at, get, isDotName, problemOf } from '../api.js';
+import { generation } from '../live.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 
 /** @typedef {import('../types.js').SearchResults} SearchResults */
@@ -20,7 +20,7 @@ const MATCHES = 50;
  */
 export async function* readAll(path, query, signal) {
   for (const params = new URLSearchParams(query); ; ) {
-    const page = await request('GET', `${path}?${params}`, { signal, bodies: 3 });
+    const page = await get(`${path}?${params}`, { signal, bodies: 3 });
     yield* page.messages;
     if (!page.next) return;
     params.set('cursor', page.next);
@@ -41,15 +41,18 @@ async function searchNextQueue(params, names, signal) {
   /** @type {SearchResults} */
   let page = { messages: [], examined: 0, without_body: 0, history: { bytes: 0, suspended: false, summary: '' } };
   try {
-    if (queue) page = await request('GET', `${at`/queues/${queue}/search`}?${params}`, { signal, bodies: 3 });
+    if (queue) page = await get(`${at`/queues/${queue}/search`}?${params}`, { signal, bodies: 3 });
   } catch (error) {
     // A plain tube disappears when it becomes empty.
     if (problemOf(error).code !== 'queue_not_found') throw error;
   }
   const next = page.next ? `${queue} ${page.next}` : names.find((name) => name > queue);
+  // A dead letter belongs to its source, unless that has been deleted or is hidden from this token.
+  const owner = (/** @type {import('../types.js').Message} */ { died }) =>
+    died && names.includes(died.queue) ? died.queue : queue;
   return {
     ...page,
-    messages: page.messages.map((message) => ({ ...message, queue: message.died?.queue ?? queue })),
+    messages: page.messages.map((message) => ({ ...message, queue: owner(message) })),
     next,
   };
 }
@@ -68,7 +71,7 @@ export async function listQueues(state, signal) {
   /** @type {Set<number>} */
   const silent = new Set();
   for (let cursor = ''; cursor !== undefined; ) {
-    const page = await request('GET', `/queues?${new URLSearchParams({ cursor })}`, { signal });
+    const page = await get(`/queues?${new URLSearchParams({ cursor })}`, { signal });
     for (const queue of /** @type {import('../types.js').Summary[]} */ (page.queues)) {
       const size = queue.ready + queue.delayed + queue.in_flight + queue.buried;
       if (state === 'dead' ? queue.dead || queue.buried : queue.managed || size) names.push(queue.name);
@@ -80,7 +83,7 @@ export async function listQueues(state, signal) {
 }
 
 /**
- * Searches once; results do not refresh, because a search can read the whole history.
+ * Searches once, and again after a write. It does not poll, because a search can read the whole history.
  * @param {string} name Empty for all queues.
  * @param {URLSearchParams} query
  * @returns {Progress & {restart: () => void, resume: () => void}}
@@ -102,20 +105,21 @@ export function useSearch(name, query) {
         params.set('limit', String(wanted - (found?.messages.length ?? 0)));
         if (found?.next) params.set('cursor', found.next);
         const page = await (name
-          ? request('GET', `${at`/queues/${name}/search`}?${params}`, { signal, bodies: 3 })
+          ? get(`${at`/queues/${name}/search`}?${params}`, { signal, bodies: 3 })
           : searchNextQueue(params, searchable, signal));
         if (signal.aborted) return;
         found = append(found, page);
       } while (found.next && found.messages.length < wanted && Date.now() < deadline);
       setProgress({ found, silent, skipped: names.filter(isDotName), isRunning: false });
     } catch (error) {
-      if (!signal.aborted) setProgress({ found, problem: problemOf(error), isRunning: false });
+      const problem = problemOf(error);
+      if (!signal.aborted) setProgress({ found: problem.isRefusal ? undefined : found, problem, isRunning: false });
     }
   };
   useEffect(() => {
     void run(undefined);
     return () => running.current.abort();
-  }, [name, query.toString(), token.value]);
+  }, [name, query.toString(), generation.value]);
   return { ...progress, restart: () => void run(undefined), resume: () => void run(progress.found) };
 }
 

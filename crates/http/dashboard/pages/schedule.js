@@ -1,15 +1,16 @@
 // The dialog that creates or edits a schedule. The node previews the next runs before the user saves.
 
-import { request, at, problemOf } from '../api.js';
+import { ActionDialog, preview, useAction, useFields } from '../action.js';
+import { at, get, problemOf } from '../api.js';
 import { inWords } from '../cron.js';
 import { isJson } from '../json.js';
-import { Act, Dialog, Fault, Field, Moment, notify, withCode } from '../parts.js';
+import { Field, Moment, withCode } from '../parts.js';
 import { html, useEffect, useState } from '../ui.js';
-import { editableText, exactText } from './body.js';
-import { Secret } from './consumer.js';
-import { POLICIES, createQueue } from './new_queue.js';
+import { exactText } from './body.js';
+import { secretReport } from './consumer.js';
+import { CreateMissingQueue } from './new_queue.js';
 
-/** @typedef {import('../types.js').Schedule} Schedule */
+/** @typedef {import('../types.js').Schedule & {url?: string}} Schedule */
 
 /**
  * Formats a time in a time zone.
@@ -70,14 +71,14 @@ const formOf = (schedule) => ({
   // A webhook schedule has a dedicated queue, whose consumer holds the URL.
   to: schedule?.queue === `schedule/${schedule?.name}` ? 'url' : 'queue',
   queue: schedule?.queue ?? '',
-  url: '',
-  body: editableText(schedule),
+  url: schedule?.url ?? '',
+  body: exactText(schedule ?? {}) ?? '',
   missed: schedule?.missed ?? 'once',
 });
 
 /**
  * Serializes the form as a request body. Numbers in the message body keep their exact text.
- * An untouched body or time is sent as it was, because the form indents the one and rounds the other.
+ * An untouched time is sent as it was, because the form rounds it.
  * @param {ReturnType<typeof formOf>} form
  * @param {Schedule} [old]
  */
@@ -92,104 +93,83 @@ function serialize(form, old) {
     ...(old && { priority: old.priority }),
     missed: form.missed,
   };
-  const typed = form.body.trim() === '' ? 'null' : isJson(form.body) ? form.body : JSON.stringify(form.body);
-  const body = old && form.body === initial.body ? exactText(old) : typed;
+  const body = form.body.trim() === '' ? 'null' : isJson(form.body) ? form.body : JSON.stringify(form.body);
   return `{"body":${body},${JSON.stringify(rest).slice(1)}`;
 }
 
-/** @param {{schedule?: Schedule, close: () => void}} props */
-export function ScheduleForm({ schedule, close }) {
-  const [form, setForm] = useState(() => formOf(schedule));
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  const [secret, setSecret] = useState('');
-  const set = (/** @type {Partial<typeof form>} */ change) => setForm((old) => ({ ...old, ...change }));
-  const input = (/** @type {keyof typeof form} */ field) => ({
-    name: field,
-    value: form[field],
-    onInput: (/** @type {any} */ event) => set({ [field]: event.target.value }),
-  });
-  useEffect(() => {
-    if (form.to !== 'url' || !schedule) return;
-    const found = request('GET', at`/queues/${schedule.queue}`);
-    found.then(
-      ({ consumer }) => set({ url: consumer?.url ?? '' }),
-      (error) => setProblem(problemOf(error)),
-    );
-  }, []);
-  const save = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    try {
-      // Creating a schedule must not overwrite an existing one, and editing must not recreate a removed one.
-      const headers = { [schedule ? 'if-match' : 'if-none-match']: '*' };
-      const response = await request('PUT', at`/schedules/${form.name}`, { text: serialize(form, schedule), headers });
-      // No secret means that the schedule's queue already existed, perhaps from a request whose response was lost.
-      const isKept = !schedule && form.to === 'url' && !response.secret;
+/** @param {string} name @param {AbortSignal} signal @returns {Promise<Schedule>} */
+export const readSchedule = (name, signal) => get(at`/schedules/${name}`, { signal, bodies: 1 });
+
+/** @param {{name?: string}} props Without a name, the form creates a schedule. */
+export function ScheduleForm({ name }) {
+  const action = useAction({
+    read: async (signal) => {
+      if (!name) return null;
+      // The version covers the URL, so it is read first.
+      const found = await readSchedule(name, signal);
+      if (formOf(found).to !== 'url') return found;
+      return { ...found, url: (await get(at`/queues/${found.queue}`, { signal })).consumer?.url };
+    },
+    submit: async ({ write }, old) => {
+      const condition = old ? { version: old.version ?? /** @type {const} */ ('*') } : { isNew: true };
+      /** @type {Schedule} */
+      const saved = await write('PUT', at`/schedules/${form.name}`, {
+        text: serialize(form, old ?? undefined),
+        ...condition,
+      });
+      // No secret means that the schedule's queue already existed.
+      const isKept = !old && form.to === 'url' && !saved.secret;
+      /** @type {string} */
       const kept = isKept
-        ? `. The secret is unchanged; use “Rotate secret…” in the settings of ${response.queue} to replace it`
+        ? `. The secret is unchanged; use “Rotate secret…” in the settings of ${saved.queue} to replace it`
         : '';
-      notify(`${schedule ? 'Updated' : 'Created'} ${form.name}${kept}`);
-      if (response.secret) setSecret(response.secret);
-      else close();
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-  };
-  const makeQueue = async () => {
-    try {
-      await createQueue(form.queue, 'retries');
-      setProblem(undefined);
-      notify(`Created ${form.queue}. Now save the schedule.`);
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-  };
-  if (secret) return html`<${Secret} text=${secret} close=${close} />`;
+      const report = saved.secret ? secretReport(saved.secret) : undefined;
+      return { notice: `${old ? 'Updated' : 'Created'} ${saved.name}${kept}`, report };
+    },
+  });
+  /** @type {Schedule | undefined} */
+  const schedule = action.subject ?? undefined;
+  const [form, input] = useFields(formOf(schedule));
+  const lacksQueue = action.problem?.code === 'queue_not_found' && action.problem.field === 'queue';
+  const remedy = lacksQueue && html`<${CreateMissingQueue} name=${form.queue} created=${action.clear} />`;
   const isUrl = form.to === 'url';
   const hint = form.body === '' || isJson(form.body) ? 'JSON' : 'Not valid JSON. It will be sent as a JSON string.';
-  return html`<${Dialog} title=${schedule ? `Edit ${schedule.name}` : 'New schedule'} close=${close}>
-    <form onSubmit=${save}>
-      ${schedule?.error && html`<p class="health warn"><strong>This schedule is failing:</strong> ${schedule.error}</p>`}
-      ${!schedule && html`<${Field} label="Name"><input required autofocus maxlength="191" ...${input('name')} /><//>`}
-      <div class="fields">
-        <${Field} label="Type">
-          <select ...${input('kind')}><option value="cron">recurring</option><option value="once">one-time</option></select>
-        <//>
-        ${
-          form.kind === 'once'
-            ? html`<${Field} label="When" hint=${`In this browser’s time zone (${own()}).`}><input type="datetime-local" required ...${input('at')} /><//>`
-            : html`<${Field} label="When" hint=${inWords(form.cron) ?? 'Cron fields: minute, hour, day of month, month, day of week.'}>
-                <input required list="common" spellcheck="false" placeholder="30 9 * * MON-FRI" ...${input('cron')} />
-              <//>
-              <datalist id="common">${COMMON.map((cron) => html`<option value=${cron}>${inWords(cron)}</option>`)}</datalist>
-              <${Field} label="Time zone"><input required list="zones" ...${input('zone')} /><//>
-              <datalist id="zones">${['UTC', ...Intl.supportedValuesOf('timeZone')].map((zone) => html`<option value=${zone} />`)}</datalist>`
-        }
-      </div>
-      <${Preview} form=${form} />
-      <div class="fields">
-        <${Field} label="Target">
-          <select ...${input('to')} disabled=${Boolean(schedule)}><option value="queue">a queue</option><option value="url">a webhook</option></select>
-        <//>
-        ${
-          isUrl
-            ? html`<${Field} label="URL" hint="Receives a signed POST request."><input type="url" required placeholder="https://" ...${input('url')} /><//>`
-            : html`<${Field} label="Queue"><input required maxlength="200" ...${input('queue')} /><//>`
-        }
-      </div>
-      <${Field} label="Job body" hint=${hint}><textarea rows="4" spellcheck="false" ...${input('body')}></textarea><//>
-      <${Field} label="Missed runs" hint="A run is missed if the cluster has no majority or the queue is full.">
-        <select ...${input('missed')}>
-          <option value="once">send one job for all missed runs</option>
-          <option value="skip">skip them</option>
-        </select>
+  return html`<${ActionDialog} action=${action} title=${name ? `Edit ${name}` : 'New schedule'} label=${name ? 'Save' : 'Create'} remedy=${remedy}>
+    ${schedule?.error && html`<p class="health warn"><strong>This schedule is failing:</strong> ${schedule.error}</p>`}
+    ${!schedule && html`<${Field} label="Name"><input required autofocus maxlength="191" ...${input('name')} /><//>`}
+    <div class="fields">
+      <${Field} label="Type">
+        <select ...${input('kind')}><option value="cron">recurring</option><option value="once">one-time</option></select>
       <//>
-      <${Fault} problem=${problem} />
-      <div class="buttons">
-        ${problem?.code === 'queue_not_found' && html`<${Act} queue="*" hint=${POLICIES.retries} does=${makeQueue}>Create queue ${form.queue}<//>`}
-        <button type="button" onClick=${close}>Cancel</button>
-        <button class="first">${schedule ? 'Save' : 'Create'}</button>
-      </div>
-    </form>
+      ${
+        form.kind === 'once'
+          ? html`<${Field} label="When" hint=${`In this browser’s time zone (${own()}).`}><input type="datetime-local" required ...${input('at')} /><//>`
+          : html`<${Field} label="When" hint=${inWords(form.cron) ?? 'Cron fields: minute, hour, day of month, month, day of week.'}>
+              <input required list="common" spellcheck="false" placeholder="30 9 * * MON-FRI" ...${input('cron')} />
+            <//>
+            <datalist id="common">${COMMON.map((cron) => html`<option value=${cron}>${inWords(cron)}</option>`)}</datalist>
+            <${Field} label="Time zone"><input required list="zones" ...${input('zone')} /><//>
+            <datalist id="zones">${['UTC', ...Intl.supportedValuesOf('timeZone')].map((zone) => html`<option value=${zone} />`)}</datalist>`
+      }
+    </div>
+    <${Preview} form=${form} />
+    <div class="fields">
+      <${Field} label="Target">
+        <select ...${input('to')} disabled=${Boolean(schedule)}><option value="queue">a queue</option><option value="url">a webhook</option></select>
+      <//>
+      ${
+        isUrl
+          ? html`<${Field} label="URL" hint="Receives a signed POST request."><input type="url" required placeholder="https://" ...${input('url')} /><//>`
+          : html`<${Field} label="Queue"><input required maxlength="200" ...${input('queue')} /><//>`
+      }
+    </div>
+    <${Field} label="Job body" hint=${hint}><textarea rows="4" spellcheck="false" ...${input('body')}></textarea><//>
+    <${Field} label="Missed runs" hint="A run is missed if the cluster has no majority or the queue is full.">
+      <select ...${input('missed')}>
+        <option value="once">send one job for all missed runs</option>
+        <option value="skip">skip them</option>
+      </select>
+    <//>
   <//>`;
 }
 
@@ -209,7 +189,7 @@ function Preview({ form }) {
     const timer = setTimeout(() => {
       // Only the run times matter, so placeholders stand in for the name and the queue.
       const text = serialize({ ...form, to: 'queue', queue: 'default', body: '' });
-      const pending = request('PUT', '/schedules/preview?dry_run=true', { text, signal: stop.signal });
+      const pending = preview('PUT', '/schedules/preview?dry_run=true', { text, signal: stop.signal });
       pending.then(setResponse, (error) => !stop.signal.aborted && setResponse({ problem: problemOf(error) }));
     }, DEBOUNCE_MS);
     return () => {

@@ -1,15 +1,17 @@
 // The list of cron and one-time schedules.
 
-import { request, at, problemOf } from '../api.js';
+import { ActionButton, ActionDialog, useAction } from '../action.js';
+import { at, get, problemOf } from '../api.js';
 import { inWords } from '../cron.js';
+import { Act, openDialog } from '../dialog.js';
 import { BriefError } from '../errors.js';
 import { useLive } from '../live.js';
-import { Act, Command, Dialog, Fault, Missing, Moment, notify } from '../parts.js';
+import { Command, Fault, Missing, Moment } from '../parts.js';
 import { route, to } from '../route.js';
 import { plural } from '../text.js';
 import { html, useState } from '../ui.js';
-import { dropAll } from './delete_queue.js';
-import { Next, ScheduleForm, clock } from './schedule.js';
+import { deleteQueue, readContents } from './delete_queue.js';
+import { Next, ScheduleForm, clock, readSchedule } from './schedule.js';
 
 /** @typedef {import('../types.js').Schedule} Schedule */
 
@@ -19,23 +21,16 @@ const WEBHOOK_QUEUE_PREFIX = 'schedule/';
 export function SchedulesPage() {
   const cursor = route.value.query.get('cursor') ?? '';
   const params = new URLSearchParams({ limit: '50', ...(cursor && { cursor }) });
-  const [form, setForm] = useState(/** @type {{schedule?: Schedule} | undefined} */ (undefined));
-  const [removed, setRemoved] = useState(/** @type {Schedule | undefined} */ (undefined));
   const { data, problem, again } = useLive(
     (stop) =>
       /** @type {Promise<import('../types.js').Schedules>} */ (
-        request('GET', `/schedules?${params}`, { signal: stop, bodies: 3 })
+        get(`/schedules?${params}`, { signal: stop, bodies: 3 })
       ),
     params.toString(),
   );
-  const close = () => {
-    setForm(undefined);
-    setRemoved(undefined);
-    again();
-  };
   return html`<div class="title">
       <h1>Schedules</h1>
-      <${Act} kind="first" queue="*" does=${() => setForm({})}>New schedule<//>
+      <${Act} kind="first" queue="*" does=${() => openDialog(ScheduleForm, {})}>New schedule<//>
     </div>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
@@ -51,64 +46,56 @@ export function SchedulesPage() {
         </tr>
       </thead>
       <tbody>
-        ${data.schedules.map(
-          (schedule) =>
-            html`<${Row} key=${schedule.name} schedule=${schedule} again=${again} edit=${() => setForm({ schedule })} remove=${() => setRemoved(schedule)} />`,
-        )}
+        ${data.schedules.map((schedule) => html`<${Row} key=${schedule.name} schedule=${schedule} />`)}
       </tbody>
     </table>`
     }
     <p class="pages">
       ${cursor && html`<a href=${to(['schedules'])}>First page</a>`}
       ${data?.next && html`<a href=${to(['schedules'], { cursor: data.next })}>Next page</a>`}
-    </p>
-    ${form && html`<${ScheduleForm} schedule=${form.schedule} close=${close} />`}
-    ${removed && html`<${Remove} schedule=${removed} close=${close} />`}`;
+    </p>`;
 }
 
-/** @param {{schedule: Schedule, again: () => void, edit: () => void, remove: () => void}} props */
-function Row({ schedule, again, edit, remove }) {
-  const { name, queue, paused, next } = schedule;
-  const post = async (/** @type {string} */ verb, /** @type {(response: any) => string} */ what) => {
-    try {
-      notify(what(await request('POST', `${at`/schedules/${name}`}/${verb}`)));
-    } catch (error) {
-      notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
-    }
-    again();
+/** @param {{schedule: Schedule}} props */
+function Row({ schedule }) {
+  const { name, queue, paused, next, version } = schedule;
+  const path = () => at`/schedules/${name}`;
+  const run = async (/** @type {import('../action.js').Attempt} */ { write }) => {
+    const { id } = await write('POST', `${path()}/run`, { version });
+    return { notice: id ? `Sent ${id} to ${queue}` : `Ran ${name}` };
   };
-  const run = () => post('run', ({ id }) => (id ? `Sent ${id} to ${queue}` : `Ran ${name}`));
-  const togglePause = () =>
-    paused
-      ? post('resume', () => `Resumed ${name}; runs that fell within the pause are skipped`)
-      : post('pause', () => `Paused ${name}`);
-  /** @type {(text: string, does: () => void, more?: {hint?: string, kind?: string}) => any} */
-  const button = (text, does, { hint, kind = '' } = {}) =>
-    html`<${Act} kind=${`small ${kind}`} queue="*" does=${does} hint=${hint}>${text}<span class="hidden"> ${name}</span><//> `;
+  const togglePause = async (/** @type {import('../action.js').Attempt} */ { write }) => {
+    const saved = await write('POST', `${path()}/${paused ? 'resume' : 'pause'}`, { version });
+    return { notice: saved.paused ? `Paused ${name}` : `Resumed ${name}; runs that fell within the pause are skipped` };
+  };
+  /** @type {(Button: unknown, text: string, props: object) => any} */
+  const button = (Button, text, props) =>
+    html`<${Button} kind="small" queue="*" ...${props}>${text}<span class="hidden"> ${name}</span><//> `;
   return html`<tr>
     <th scope="row">
       ${name} ${paused && html`<span class="tag warn">paused</span>`}
       <${Rule} schedule=${schedule} />
     </th>
     <td class="wrap">
-      <span class="before">to </span><a href=${to(['queues', queue])}>${queue.startsWith(WEBHOOK_QUEUE_PREFIX) ? html`<${Receiver} queue=${queue} />` : queue}</a>
+      <span class="before">to </span><a href=${to(['queues', queue])}>${queue.startsWith(WEBHOOK_QUEUE_PREFIX) ? html`<${Receiver} queue=${queue} version=${version} />` : queue}</a>
     </td>
     <td><${Next} times=${next} zone=${schedule.zone} empty=${paused ? 'none while paused' : 'none (finished)'} /></td>
     <td><span class="before">last: </span><${Last} schedule=${schedule} />
       <div><${BriefError} error=${schedule.error} /></div></td>
     <td class="actions">
-      ${button('Run now', run, { hint: 'Send the job now, without changing the schedule' })}${button(paused ? 'Resume' : 'Pause', togglePause)}
-      ${button('Edit…', edit)}${button('Remove…', remove, { kind: 'minor' })}
+      ${button(ActionButton, 'Run now', { submit: run, hint: 'Send the job now, without changing the schedule' })}
+      ${button(ActionButton, paused ? 'Resume' : 'Pause', { submit: togglePause })}
+      ${button(Act, 'Edit…', { does: () => openDialog(ScheduleForm, { name }) })}
+      ${button(Act, 'Remove…', { does: () => openDialog(Remove, { name }), kind: 'small minor' })}
     </td>
   </tr>`;
 }
 
-/** The URL of a webhook schedule, without its query, which may hold a secret. @param {{queue: string}} props */
-function Receiver({ queue }) {
+/** The URL of a webhook schedule, without its query, which may hold a secret. @param {{queue: string, version?: number}} props */
+function Receiver({ queue, version }) {
   const { data } = useLive(
-    (stop) =>
-      /** @type {Promise<import('../types.js').Queue>} */ (request('GET', at`/queues/${queue}`, { signal: stop })),
-    queue,
+    (stop) => /** @type {Promise<import('../types.js').Queue>} */ (get(at`/queues/${queue}`, { signal: stop })),
+    `${queue} ${version}`,
     { every: 30_000 },
   );
   return data?.consumer?.url?.split('?')[0] ?? queue;
@@ -144,57 +131,45 @@ function First() {
   </section>`;
 }
 
-/**
- * Deletes the queue of a schedule that has been removed. If the runs remain, returns the end of a sentence that says why.
- * @param {string} path
- */
-async function deleteRuns(path) {
-  try {
-    const { count } = await request('GET', `${path}/schedules`);
-    if (count > 0) return ', but not its runs: another schedule sends to their queue';
-    await dropAll(path);
-    return '';
-  } catch (error) {
-    const { code, title, detail } = problemOf(error);
-    // The cluster deletes the queue once the last run has finished.
-    return code === 'queue_not_found' ? '' : `, but not its runs. ${title}. ${detail}`;
-  }
+/** The cluster deletes the queue of a webhook schedule once its last run has finished. @param {unknown} error */
+function ignoreMissingQueue(error) {
+  if (problemOf(error).code !== 'queue_not_found') throw error;
+  return undefined;
 }
 
-/** @param {{schedule: Schedule, close: () => void}} props */
-function Remove({ schedule: { name, queue }, close }) {
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
+/** @param {{name: string}} props */
+function Remove({ name }) {
   const [deletesRuns, setDeletesRuns] = useState(false);
-  const path = at`/queues/${queue}`;
-  const { data: own } = useLive(
-    async (stop) =>
-      /** @type {import('../types.js').Queue | null} */ (
-        queue === WEBHOOK_QUEUE_PREFIX + name ? await request('GET', path, { signal: stop }) : null
-      ),
-    name,
-  );
-  const pending = own ? own.ready + own.delayed + own.in_flight : 0;
-  const hasRuns = own && pending + own.buried > 0;
-  const remove = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    try {
-      await request('DELETE', at`/schedules/${name}`);
-      notify(`Removed ${name}${hasRuns && deletesRuns ? await deleteRuns(path) : ''}`);
-      close();
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-  };
-  return html`<${Dialog} title=${`Remove ${name}`} close=${close}>
-    <form onSubmit=${remove}>
-      <p>Jobs already sent stay in ${queue}. <strong>This cannot be undone.</strong> To stop the schedule temporarily, pause it.</p>
-      ${
-        hasRuns &&
-        html`<p class="health warn"><strong>Undelivered runs: ${pending} still being tried, ${own.buried} buried.</strong></p>
-          <label class="tick"><input type="checkbox" checked=${deletesRuns} onChange=${() => setDeletesRuns(!deletesRuns)} /> Also delete these runs</label>`
+  const action = useAction({
+    read: async (signal) => {
+      const { queue, version } = await readSchedule(name, signal);
+      const isOwn = queue === WEBHOOK_QUEUE_PREFIX + name;
+      return { queue, version, runs: isOwn ? await readContents(queue, signal).catch(ignoreMissingQueue) : undefined };
+    },
+    submit: async ({ write }, { queue, version, runs }) => {
+      await write('DELETE', at`/schedules/${name}`, { version });
+      try {
+        if (!runs || !deletesRuns) return { notice: `Removed ${name}` };
+        if ((await get(at`/queues/${queue}/schedules`)).count > 0)
+          return { notice: `Removed ${name}, but not its runs: another schedule sends to their queue` };
+        await deleteQueue(write, queue, runs.selection);
+      } catch (error) {
+        const { code, detail, title } = problemOf(error);
+        const content = html`<p class="health warn">Its runs may remain in <a href=${to(['queues', queue])}>${queue}</a>. ${detail || title}</p>`;
+        if (code !== 'queue_not_found') return { report: { title: `Removed ${name}`, content } };
       }
-      <${Fault} problem=${problem} />
-      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="danger" autofocus>Remove</button></div>
-    </form>
+      return { notice: `Removed ${name}` };
+    },
+  });
+  const own = action.subject?.runs?.queue;
+  const pending = own ? own.ready + own.delayed + own.in_flight : 0;
+  return html`<${ActionDialog} action=${action} title=${`Remove ${name}`} label="Remove" kind="danger">
+    <p>Jobs already sent stay in ${action.subject?.queue}. <strong>This cannot be undone.</strong> To stop the schedule temporarily, pause it.</p>
+    ${
+      own &&
+      pending + own.buried > 0 &&
+      html`<p class="health warn"><strong>Undelivered runs: ${pending} still being tried, ${own.buried} buried.</strong></p>
+        <label class="tick"><input type="checkbox" checked=${deletesRuns} onChange=${() => setDeletesRuns(!deletesRuns)} /> Also delete these runs</label>`
+    }
   <//>`;
 }

@@ -1,10 +1,11 @@
 // Finds the messages of one queue or all, in any state, including finished ones. The query is part of the URL.
 
+import { Act, openDialog } from '../dialog.js';
 import { isUnresolved } from '../outcomes.js';
-import { Act, Empty, Fault, Missing, Moment, QueryForm, QuerySelect, dateTime } from '../parts.js';
+import { Empty, Fault, Missing, Moment, QueryForm, QuerySelect, dateTime } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { bytes, count, plural } from '../text.js';
-import { html, useLayoutEffect, useRef, useState } from '../ui.js';
+import { html, useLayoutEffect, useRef } from '../ui.js';
 import { preview } from './body.js';
 import { Name, StateDetails, StateTag, Tags } from './messages.js';
 import { ResendMatches } from './resend.js';
@@ -49,7 +50,7 @@ export function SearchPage({ name, cluster, isPlain }) {
     ${
       found?.messages.length
         ? html`<p class="quiet"><${Coverage} name=${name} history=${found.history} /></p>
-          <${Actions} name=${name} messages=${found.messages} query=${query} changed=${restart} />
+          <${Actions} name=${name} messages=${found.messages} query=${query} />
           <${Results} name=${name} messages=${found.messages} cluster=${cluster} />`
         : found && html`<${Empty}><strong>${nothing}</strong> <${Coverage} name=${name} history=${found.history} /><//>`
     }
@@ -100,15 +101,10 @@ export function Coverage({ name, history: { complete_since: since, suspended } }
 
 /**
  * Offers an action on all matches for each queue and state among the results.
- * @param {{name: string, messages: import('../types.js').Message[], query: URLSearchParams, changed: () => void}} props
+ * @param {{name: string, messages: import('../types.js').Message[], query: URLSearchParams}} props
  */
-function Actions({ name, messages, query, changed }) {
-  const [dialog, setDialog] = useState(/** @type {unknown} */ (undefined));
+function Actions({ name, messages, query }) {
   if (query.has('id')) return null;
-  const close = () => {
-    setDialog(undefined);
-    changed();
-  };
   const actionable = messages.filter((message) => !message.finished?.failed || isUnresolved(message));
   const groups = new Set(
     actionable.map(
@@ -122,15 +118,14 @@ function Actions({ name, messages, query, changed }) {
       return html`<a href=${to(['queues', queue, 'messages'], matches)}>Act on the ${state} matches${where}</a>`;
     if (state === 'failed') {
       for (const part of ['state', 'unresolved']) matches.delete(part);
-      const retry = () =>
-        setDialog(html`<${Resolve} plan=${{ queue, verb: 'retry', filter: matches }} closed=${close} />`);
+      const retry = () => openDialog(Resolve, { queue, verb: 'retry', filter: matches });
       return html`<${Act} kind="small" queue=${queue} does=${retry}>Retry the failed matches${where}…<//>`;
     }
     if (!['dropped', 'expired'].includes(state)) return [];
-    const open = () => setDialog(html`<${ResendMatches} name=${queue} query=${matches} close=${close} />`);
+    const open = () => openDialog(ResendMatches, { name: queue, query: matches });
     return html`<${Act} kind="small" queue=${queue} does=${open}>Send the ${state} matches${where} again…<//>`;
   });
-  return html`<div class="bulk">${offers}</div>${dialog}`;
+  return html`<div class="bulk">${offers}</div>`;
 }
 
 /** @param {{name: string, messages: import('../types.js').Message[], cluster?: Cluster}} props */

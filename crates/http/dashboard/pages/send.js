@@ -1,83 +1,138 @@
-// The dialog that sends a message, optionally prefilled from an existing one.
+// The dialogs that send a new message, or an edited copy of an existing one.
 
-import { request, at, idempotencyKey, problemOf } from '../api.js';
+import { ActionDialog, preview, useAction, useFields } from '../action.js';
+import { Problem, at, get } from '../api.js';
 import { isJson } from '../json.js';
-import { Dialog, Fault, Field, notify } from '../parts.js';
-import { html, useState } from '../ui.js';
+import { Field } from '../parts.js';
+import { html } from '../ui.js';
 import { DURATION_INPUT, parseDuration } from '../units.js';
-import { editableText } from './body.js';
+import { exactText } from './body.js';
 
-/** @param {{name: string, close: () => void, isTube?: boolean, like?: import('../types.js').Message}} props */
-export function Send({ name, close, isTube, like }) {
-  const [initial] = useState(() => ({
-    body: editableText(like),
-    labels: Object.entries(like?.labels ?? {})
-      .map((label) => label.join('='))
-      .join('\n'),
-  }));
-  const [body, setBody] = useState(initial.body);
-  const [delay, setDelay] = useState('');
-  const [key, setKey] = useState(like?.key ?? '');
-  const [labels, setLabels] = useState(initial.labels);
-  const [repeat, setRepeat] = useState({ text: '', key: '' });
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  const send = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    const rest = {
-      ...(delay && { delay_s: parseDuration(delay) }),
-      ...(like && { priority: like.priority }),
-      ...(key && { key }),
-      ...(labels.trim() && {
-        labels: labels === initial.labels ? like?.labels : Object.fromEntries(labels.trim().split('\n').map(named)),
-      }),
-    };
-    // The body is inserted as text, so that large numbers are not rounded. An untouched one keeps its bytes.
-    const original = body === initial.body ? like : undefined;
-    const field = original?.body_base64
-      ? `"body_base64":"${original.body_base64}"`
-      : `"body":${original?.body ?? (isJson(body) ? body : JSON.stringify(body))}`;
-    const text = `{${[field, JSON.stringify(rest).slice(1, -1)].filter(Boolean).join(',')}}`;
-    // An unchanged message reuses its idempotency key, so that a retry after a lost response sends no duplicate.
-    const again = repeat.text === text ? repeat : { text, key: idempotencyKey() };
-    setRepeat(again);
-    try {
-      const sent = isTube
-        ? await request('POST', at`/queues/${name}/put`, { json: { ...rest, body_base64: toBase64(body) } })
-        : (await request('POST', at`/queues/${name}/messages`, { text, headers: { 'idempotency-key': again.key } }))
-            .messages[0];
-      notify(`Sent ${sent.id} to ${name}`);
-      close();
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-  };
-  const input = (/** @type {(text: string) => void} */ set) => (/** @type {any} */ event) => set(event.target.value);
-  const hint = isTube
-    ? 'The text is sent unchanged.'
-    : body === '' || isJson(body)
-      ? 'JSON'
-      : 'Not valid JSON. It will be sent as a JSON string.';
-  return html`<${Dialog} title=${`Send a job to ${name}`} close=${close}>
-    <form onSubmit=${send}>
-      <${Field} label="Body" hint=${hint}>
-        <textarea rows="8" required autofocus spellcheck="false" value=${body} onInput=${input(setBody)}></textarea>
-      <//>
-      <div class="fields">
-        <${Field} label="Delay" hint="Such as 30 s or 2 h. Optional."><input ...${DURATION_INPUT} value=${delay} onInput=${input(setDelay)} /><//>
-        ${!isTube && html`<${Field} label="Key" hint="Ordering and fairness apply per key."><input maxlength="128" value=${key} onInput=${input(setKey)} /><//>`}
-      </div>
-      ${!isTube && html`<${Field} label="Labels" hint="One name=value pair per line"><textarea rows="2" spellcheck="false" value=${labels} onInput=${input(setLabels)}></textarea><//>`}
-      ${like && !like.finished && html`<p>The original, ${like.id}, is kept. Delete it if this job replaces it.</p>`}
-      <${Fault} problem=${problem} />
-      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Send</button></div>
-    </form>
+/** @typedef {import('../types.js').Message} Message */
+/** @typedef {{body: string, delay: string, key: string, labels: string}} Values */
+
+/**
+ * Says what a queue has done with a message.
+ * @param {import('../types.js').Sent} sent
+ * @param {string} stored The notice for a message that the queue has stored.
+ */
+export function describeSent({ id, status, replaced, code = '', detail }, stored) {
+  if (status === 'refused') throw new Problem({ code, title: 'The job was refused', detail });
+  if (status === 'duplicate') return `No new job was stored, because the queue has already received it as ${id}`;
+  return replaced ? `${stored}. It has replaced ${replaced}` : stored;
+}
+
+/** A plain tube cannot recognize a repeated request. @param {{wasLost: boolean}} action @param {boolean} [isManaged] */
+const sendLabel = ({ wasLost }, isManaged) => (wasLost && !isManaged ? 'Send a possible duplicate' : 'Send');
+
+/** @param {{name: string}} props */
+export function Send({ name }) {
+  const [values, field] = useFields({ body: '', delay: '', key: '', labels: '' });
+  const { body, delay, key, labels } = values;
+  const action = useAction({
+    read: (signal) => /** @type {Promise<import('../types.js').Queue>} */ (get(at`/queues/${name}`, { signal })),
+    submit: async ({ write }, { managed }) => {
+      const json = {
+        body_base64: toBase64(managed ? (isJson(body) ? body.trim() : JSON.stringify(body)) : body),
+        ...(delay && { delay_s: parseDuration(delay) }),
+        ...(key && { key }),
+        ...(labels.trim() && { labels: parseLabels(labels) }),
+      };
+      const sent = managed
+        ? (await write('POST', at`/queues/${name}/messages`, { json })).messages[0]
+        : await write('POST', at`/queues/${name}/put`, { json });
+      return { notice: describeSent(sent, `Sent ${sent.id} to ${name}`) };
+    },
+  });
+  const isManaged = action.subject?.managed;
+  const jsonHint = body === '' || isJson(body) ? 'JSON' : 'Not valid JSON. It will be sent as a JSON string.';
+  return html`<${ActionDialog} action=${action} title=${`Send a job to ${name}`} label=${sendLabel(action, isManaged)}>
+    <${Field} label="Body" hint=${isManaged ? jsonHint : 'The text is sent unchanged.'}>
+      <textarea rows="8" required autofocus spellcheck="false" ...${field('body')}></textarea>
+    <//>
+    <${Options} field=${field} isManaged=${isManaged} />
   <//>`;
 }
 
-/** @param {string} line @returns {[string, string]} */
-function named(line) {
-  const [name, ...value] = line.split('=');
-  return [name.trim(), value.join('=').trim()];
+/**
+ * Returns a body as a text area holds it, and the line break that restores its bytes. A text area
+ * turns every kind of line break into `\n`, so it cannot hold a body that has several kinds.
+ * @param {Message} message
+ * @returns {{text: string, lineBreak: string, obstacle?: string}}
+ */
+function editable(message) {
+  const text = exactText(message);
+  if (text === undefined) return { text: '', lineBreak: '', obstacle: 'it is not UTF-8 text' };
+  const [lineBreak = '\n', other] = new Set(text.match(/\r\n|\r|\n/g));
+  return { text: text.replaceAll(lineBreak, '\n'), lineBreak, obstacle: other && 'it mixes kinds of line breaks' };
+}
+
+/** The node makes the copy, and gets only the fields that were edited. @param {{name: string, id: string}} props */
+export function SendCopy({ name, id }) {
+  const action = useAction({
+    read: async (signal) => {
+      /** @type {[{queue: string, managed: boolean}, {message: Message}]} */
+      const [target, { message }] = await Promise.all([
+        preview('POST', at`/queues/${name}/messages/${id}/copy`, { json: { dry_run: true }, signal }),
+        get(at`/messages/${id}?encoding=base64`, { signal, bodies: 2 }),
+      ]);
+      return { ...target, message, body: message ? editable(message) : undefined };
+    },
+    submit: async ({ write }, { queue, message, body }) => {
+      const isEdited = (/** @type {keyof Values} */ part) => values[part] !== initial[part];
+      /** @type {object} */
+      const json = {
+        ...(isEdited('body') && body && { body_base64: toBase64(values.body.replaceAll('\n', body.lineBreak)) }),
+        ...(isEdited('delay') && { delay_s: parseDuration(values.delay) }),
+        ...(isEdited('key') && { key: values.key }),
+        ...(isEdited('labels') && { labels: parseLabels(values.labels, message.labels) }),
+      };
+      const copy = await write('POST', at`/queues/${queue}/messages/${id}/copy`, { json });
+      return { notice: `Sent ${copy.id} to ${copy.queue}` };
+    },
+  });
+  const { queue, managed, message, body } = action.subject ?? {};
+  const labels = Object.entries(message?.labels ?? {}).map((label) => label.join('='));
+  /** @type {Values} */
+  const initial = { body: body?.text ?? '', delay: '', key: message?.key ?? '', labels: labels.join('\n') };
+  const [values, field] = useFields(initial);
+  return html`<${ActionDialog} action=${action} title=${`Send a copy of ${id}${queue ? ` to ${queue}` : ''}`} label=${sendLabel(action, managed)}>
+    ${
+      body?.obstacle
+        ? html`<p class="health warn">The body cannot be edited here, because ${body.obstacle}. The copy has the same bytes.</p>`
+        : html`<${Field} label="Body" hint="The copy differs from the original only by your edits.">
+          <textarea rows="8" autofocus spellcheck="false" ...${field('body')}></textarea>
+        <//>`
+    }
+    <${Options} field=${field} isManaged=${managed} hasFixedLabels=${labels.some((label) => /[\r\n]/.test(label))} />
+    ${!message?.finished && html`<p>The original is kept. Delete it if the copy takes its place.</p>`}
+  <//>`;
+}
+
+/** @param {{field: (name: keyof Values) => object, isManaged?: boolean, hasFixedLabels?: boolean}} props */
+function Options({ field, isManaged, hasFixedLabels }) {
+  const hint = hasFixedLabels
+    ? 'They cannot be edited here, because one has a line break.'
+    : 'One name=value pair per line';
+  return html`<div class="fields">
+      <${Field} label="Delay" hint="Such as 30 s or 2 h. Optional."><input ...${DURATION_INPUT} ...${field('delay')} /><//>
+      ${isManaged && html`<${Field} label="Key" hint="Ordering and fairness apply per key."><input maxlength="128" ...${field('key')} /><//>`}
+    </div>
+    ${isManaged && html`<${Field} label="Labels" hint=${hint}><textarea rows="2" spellcheck="false" readonly=${hasFixedLabels} ...${field('labels')}></textarea><//>`}`;
+}
+
+/** A line that shows one of the `original` labels keeps its spaces. @param {string} text @param {Record<string, string>} [original] */
+function parseLabels(text, original = {}) {
+  const parse = (/** @type {string} */ line) => {
+    const [name, ...value] = line.split('=');
+    return Object.entries(original).find((label) => label.join('=') === line) ?? [name.trim(), value.join('=').trim()];
+  };
+  return Object.fromEntries(
+    text
+      .split('\n')
+      .filter((line) => line.trim())
+      .map(parse),
+  );
 }
 
 /** @param {string} text */

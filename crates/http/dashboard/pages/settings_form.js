@@ -1,12 +1,15 @@
 // The settings form of a queue. It sends only the changed fields, with If-Match to detect concurrent edits.
 
-import { request, at, problemOf } from '../api.js';
-import { Act, Dialog, Fault, Field, Group, notify } from '../parts.js';
+import { ActionButton, preview, useAction } from '../action.js';
+import { at, problemOf } from '../api.js';
+import { Dialog, ignoreSecondClick } from '../dialog.js';
+import { Fault, Field } from '../parts.js';
 import { bytes, plural, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
 import { ConsumerSettings } from './consumer.js';
 import { DeleteSection } from './delete_queue.js';
-import { POLICIES, createQueue } from './new_queue.js';
+import { Group } from './group.js';
+import { CreateMissingQueue, POLICIES, createQueue } from './new_queue.js';
 import { SECTIONS, formOf, isSet, patchOf, valuesOf } from './settings.js';
 
 /** @typedef {import('../types.js').Settings} Settings */
@@ -15,88 +18,75 @@ import { SECTIONS, formOf, isSet, patchOf, valuesOf } from './settings.js';
 
 const HISTORY_BYTES_DEFAULT = 2 ** 30;
 
-/** @param {{queue: Queue, again: () => void}} props */
-export function SettingsPage({ queue, again }) {
-  if (!queue.settings) return html`<${Plain} name=${queue.name} again=${again} />`;
-  return html`<${Managed} name=${queue.name} version=${queue.version ?? 0} settings=${queue.settings} again=${again} />
-    <${ConsumerSettings} queue=${queue} again=${again} />
-    <${DeleteSection} queue=${queue} />`;
+/** @param {{queue: Queue}} props */
+export function SettingsPage({ queue }) {
+  if (!queue.settings) return html`<${Plain} name=${queue.name} />`;
+  return html`<${Managed} name=${queue.name} version=${queue.version ?? 0} settings=${queue.settings} />
+    <${ConsumerSettings} queue=${queue} />
+    <${DeleteSection} name=${queue.name} />`;
 }
 
-/** @param {{name: string, again: () => void}} props */
-export function Plain({ name, again }) {
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  const make = async (/** @type {keyof POLICIES} */ policy) => {
-    try {
-      await createQueue(name, policy);
-      notify(`Converted ${name} to a queue`);
-      again();
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-  };
+/** @param {{name: string}} props */
+export function Plain({ name }) {
+  /** @type {(policy: keyof POLICIES) => (attempt: import('../action.js').Attempt) => Promise<object>} */
+  const convert =
+    (policy) =>
+    async ({ write }) => ({ notice: `Converted ${(await createQueue(write, name, policy)).name} to a queue` });
   return html`<section>
     <h2>This is a plain tube</h2>
     <p>It does not record whether its jobs succeed or fail. Converting it to a managed queue keeps its jobs and workers. You can change the settings at any time.</p>
     <ul class="choices">
-      <li><${Act} kind="first" does=${() => make('tube')}>Convert and keep its behavior<//><span>${POLICIES.tube}</span></li>
-      <li><${Act} does=${() => make('retries')}>Convert with retries<//><span>${POLICIES.retries}</span></li>
+      <li><${ActionButton} kind="first" submit=${convert('tube')}>Convert and keep its behavior<//><span>${POLICIES.tube}</span></li>
+      <li><${ActionButton} submit=${convert('retries')}>Convert with retries<//><span>${POLICIES.retries}</span></li>
     </ul>
-    <${Fault} problem=${problem} />
   </section>`;
 }
 
-/** @param {{name: string, version: number, settings: Settings, again: () => void}} props */
-function Managed({ name, version, settings, again }) {
+/** @param {{name: string, version: number, settings: Settings}} props */
+function Managed({ name, version, settings }) {
   const [base, setBase] = useState({ version, form: formOf(settings) });
   const [form, setForm] = useState(base.form);
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
   const [loss, setLoss] = useState('');
   const changed = Object.keys(form).filter((path) => form[path] !== base.form[path]);
   const [before, values] = [valuesOf(base.form), valuesOf(form)];
   const json = patchOf(changed, values);
   const isStale = version > base.version;
+  const action = useAction({
+    submit: async ({ write }) => {
+      // While the warning is shown, only its button can submit.
+      if (!loss) {
+        const discarded = json.retention_s ? await retentionWarning(name, json.retention_s) : '';
+        const warnings = [discarded, historyWarning(before, values), droppingWarning(before, values)].filter(Boolean);
+        setLoss(warnings.join(' '));
+        if (warnings.length > 0) return undefined;
+      }
+      const request = write('PATCH', at`/queues/${name}`, { json, version: base.version });
+      const saved = /** @type {Required<Queue>} */ (await request.finally(() => setLoss('')));
+      const fresh = formOf(saved.settings);
+      setBase({ version: saved.version, form: fresh });
+      // The user may have gone on typing.
+      setForm((latest) => ({
+        ...fresh,
+        ...Object.fromEntries(Object.entries(latest).filter(([path, value]) => value !== form[path])),
+      }));
+      return { notice: `Updated ${plural(changed.length, 'setting')} of ${saved.name}` };
+    },
+  });
+  const { problem, isBusy } = action;
   const start = () => {
     const fresh = formOf(settings);
     setBase({ version, form: fresh });
     setForm(fresh);
-    setProblem(undefined);
+    action.clear();
   };
   useEffect(() => {
-    if (isStale && changed.length === 0) start();
+    // The form's values are already in force if only the response was lost.
+    const isSaved = JSON.stringify(valuesOf(formOf(settings))) === JSON.stringify(values);
+    if (isStale && (changed.length === 0 || isSaved)) start();
   }, [version]);
-  const save = async (/** @type {Event} */ event, isConfirmed = false) => {
+  const save = (/** @type {Event} */ event) => {
     event.preventDefault();
-    try {
-      const discarded = json.retention_s && !isConfirmed ? await retentionWarning(name, json.retention_s) : '';
-      const warning = isConfirmed
-        ? ''
-        : [discarded, historyWarning(before, values), droppingWarning(before, values)].filter(Boolean).join(' ');
-      setLoss(warning);
-      if (warning) return;
-      const headers = { 'if-match': `"${base.version}"` };
-      const response = /** @type {Queue} */ (await request('PATCH', at`/queues/${name}`, { json, headers }));
-      if (response.settings) {
-        const fresh = formOf(response.settings);
-        setBase({ version: response.version ?? 0, form: fresh });
-        setForm(fresh);
-      }
-      setProblem(undefined);
-      notify(`Updated ${plural(changed.length, 'setting')} of ${name}`);
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-    again();
-  };
-  const makeQueue = async () => {
-    const other = values.dead_letter_queue;
-    try {
-      await createQueue(other, 'retries');
-      setProblem(undefined);
-      notify(`Created ${other}. Now save the settings.`);
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
+    void action.run();
   };
   const input = (/** @type {import('./settings.js').SettingField} */ { path, label, kind, hint, required }) => {
     const mark = changed.includes(path) ? 'changed' : '';
@@ -122,19 +112,19 @@ function Managed({ name, version, settings, again }) {
       <button type="button" onClick=${start}>Reload and discard my changes</button></p>`
     }
     <${Fault} problem=${problem} />
-    ${problem?.code === 'queue_not_found' && problem.field === 'dead_letter_queue' && html`<${Act} does=${makeQueue}>Create queue ${values.dead_letter_queue}<//>`}
-    <div class="buttons bar">
+    ${problem?.code === 'queue_not_found' && problem.field === 'dead_letter_queue' && html`<${CreateMissingQueue} name=${values.dead_letter_queue} created=${action.clear} />`}
+    <div class="buttons bar" onClickCapture=${ignoreSecondClick}>
       ${changed.length > 0 && html`<button type="button" onClick=${start}>Undo</button>`}
-      <${Save} count=${changed.length} />
+      <button class="first" disabled=${changed.length === 0} aria-disabled=${isBusy}>${changed.length ? `Save ${plural(changed.length, 'change')}` : 'No changes'}</button>
     </div>
   </form>
   ${
     loss &&
-    html`<${Dialog} title=${`Discard jobs in ${name}?`} close=${() => setLoss('')}>
+    html`<${Dialog} title=${`Discard jobs in ${name}?`} close=${() => setLoss('')} isLocked=${isBusy}>
     <p>${loss} <strong>This cannot be undone.</strong></p>
     <div class="buttons">
-      <button type="button" autofocus onClick=${() => setLoss('')}>Cancel</button>
-      <button type="button" class="danger" onClick=${(/** @type {Event} */ event) => save(event, true)}>Save and discard</button>
+      <button type="button" autofocus disabled=${isBusy} onClick=${() => setLoss('')}>Cancel</button>
+      <button type="button" class="danger" aria-disabled=${isBusy} onClick=${save}>Save and discard</button>
     </div>
   <//>`
   }`;
@@ -148,7 +138,7 @@ function Managed({ name, version, settings, again }) {
 async function retentionWarning(name, seconds) {
   const start = `A retention of ${span(seconds)} discards`;
   try {
-    const { discards, discards_soon: soon } = await request('POST', at`/queues/${name}/preview`, {
+    const { discards, discards_soon: soon } = await preview('POST', at`/queues/${name}/preview`, {
       json: { settings: { retention_s: seconds } },
     });
     const parts = [
@@ -192,7 +182,3 @@ function droppingWarning(from, to) {
     form.max_retries !== null && !form.dead_letter_queue && form.exhausted === 'drop';
   return drops(to) && !drops(from) ? 'Jobs that exhaust their retries will be discarded instead of kept.' : '';
 }
-
-/** @param {{count: number}} props */
-const Save = ({ count }) =>
-  html`<button class="first" disabled=${count === 0}>${count ? `Save ${plural(count, 'change')}` : 'No changes'}</button>`;

@@ -1,6 +1,6 @@
 // Whether queues are delivering, and if not, why.
 
-import { request } from '../api.js';
+import { get } from '../api.js';
 import { brief } from '../errors.js';
 import { useLive } from '../live.js';
 import { withCode } from '../parts.js';
@@ -169,7 +169,7 @@ function lines(concerns) {
 export function useAttention(prefix = '') {
   const query = new URLSearchParams({ needs_attention: 'true', sort: 'oldest', prefix });
   return useLive(async (signal) => {
-    const found = /** @type {import('../types.js').Queues} */ (await request('GET', `/queues?${query}`, { signal }));
+    const found = /** @type {import('../types.js').Queues} */ (await get(`/queues?${query}`, { signal }));
     found.queues.sort((a, b) => rank(a) - rank(b));
     return found;
   }, prefix);

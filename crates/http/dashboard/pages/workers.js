@@ -1,6 +1,6 @@
 // The workers that hold, await or poll for messages, of one queue or of all.
 
-import { request } from '../api.js';
+import { get } from '../api.js';
 import { useLive } from '../live.js';
 import { Empty, Fault, Missing, dateTime } from '../parts.js';
 import { to } from '../route.js';
@@ -23,7 +23,7 @@ const PROTOCOLS = {
 export function WorkersPage({ queue }) {
   const path = queue ? `/workers?${new URLSearchParams({ queue })}` : '/workers';
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Workers>} */ (request('GET', path, { signal: stop })),
+    (stop) => /** @type {Promise<import('../types.js').Workers>} */ (get(path, { signal: stop })),
     path,
   );
   const workers = data?.workers ?? [];
