@@ -1,4 +1,4 @@
-// Gives each test a new browser context. `tests/e2e/compat/dashboard.rs` starts the nodes, and sets API (their HTTP
+// Gives each test a page in a new browser context. `tests/e2e/compat/dashboard.rs` starts the nodes, and sets API (their HTTP
 // addresses) and PIDS.
 
 const assert = require('node:assert/strict');
@@ -17,16 +17,22 @@ let page;
 /** Script errors, script dialogs and requests to other hosts. Any entry fails the test. @type {string[]} */
 let pageErrors;
 
+let isShared = false;
+
+/** Makes all tests use one page, which saves loading the dashboard for each. */
+const sharePage = () => void (isShared = true);
+
 before(async () => {
   browser = await open();
 });
 after(() => browser.close());
 
 beforeEach(async () => {
+  pageErrors = [];
+  if (isShared && page) return;
   await page?.context().close();
   page = await (await browser.newContext()).newPage();
   page.setDefaultTimeout(15_000);
-  pageErrors = [];
   page.on('pageerror', (error) => pageErrors.push(String(error.stack)));
   page.on('console', (message) => {
     // Browsers log every HTTP error response. Those are expected, and the page displays them.
@@ -50,4 +56,4 @@ const browserTest = (name, run) =>
     assert.deepEqual(pageErrors, []);
   });
 
-module.exports = { browserTest, currentPage: () => page, nodes, pids };
+module.exports = { browserTest, currentPage: () => page, nodes, pids, sharePage };

@@ -31,6 +31,8 @@ async function killFarLeader() {
 /** @param {Page} page @returns {Promise<string>} The token's ID. */
 async function signInAsTeam(page) {
   const { id, token } = await callApi('POST', '/tokens', { name: crypto.randomUUID(), rights: ['admin:shop-*'] });
+  // The nodes check tokens only for remote clients.
+  await page.setExtraHTTPHeaders({ 'x-forwarded-for': '192.0.2.1' });
   await page.addInitScript((text) => sessionStorage.setItem('trellis-token:/', text), token);
   return id;
 }

@@ -3,9 +3,11 @@
 const assert = require('node:assert/strict');
 const { expandSettings } = require('./browser.js');
 const { CONVERTED, api, laravelJob } = require('./clients.js');
-const { browserTest, nodes } = require('./harness.js');
+const { browserTest, nodes, sharePage } = require('./harness.js');
 
 /** @typedef {import('playwright-core').Page} Page */
+
+sharePage();
 
 const callApi = api(nodes[0]);
 const [CRON, HOOK, OTHER_HOOK] = ['0 0 29 2 *', 'http://127.0.0.1:1/a', 'http://127.0.0.1:1/b'];
@@ -339,6 +341,19 @@ const CASES = {
 const button = (page, name) =>
   page.locator('dialog, body:not(:has(dialog))').getByRole('button', { name, exact: true });
 
+/** Removes what an earlier action has left on the page. @param {Page} page */
+async function reset(page) {
+  await page.goto(`${nodes[0]}/#/nowhere`);
+  await page.getByText('Page not found').waitFor();
+  await page.evaluate(async (url) => {
+    const [{ dialog, notice }, { live, refresh }] = [await import(`${url}/parts.js`), await import(`${url}/live.js`)];
+    dialog.value = undefined;
+    notice.value = '';
+    live.value = true;
+    refresh();
+  }, `${nodes[0]}/dashboard`);
+}
+
 /**
  * Takes an action up to its last click, and returns the button for that.
  * @param {Page} page
@@ -348,6 +363,7 @@ const button = (page, name) =>
 async function prepare(page, { given, at, steps = [], confirm }, name) {
   let id = '';
   for (const step of given) id = await step(name);
+  await reset(page);
   const expand = (/** @type {string} */ text) => text.replaceAll('NAME', name).replace(/\bID\b/, () => id);
   if (at.endsWith('?stopped')) {
     // Only a receiver that responds with 410 stops a delivery.
@@ -414,7 +430,6 @@ for (const [index, [title, action]] of Object.entries(CASES).entries()) {
     if (lost.says) await shows(lost.says);
     assert.deepEqual(await action.state(first), lost.state);
 
-    await page.goto('about:blank');
     const stale = await prepare(page, action, second);
     // Otherwise a refresh could reveal the change before the click.
     await page.locator('button.live').dispatchEvent('click');
@@ -426,6 +441,7 @@ for (const [index, [title, action]] of Object.entries(CASES).entries()) {
 }
 
 browserTest('a form survives a run of its schedule, but not an edit in a second tab', async (page) => {
+  await reset(page);
   for (const step of [queue(), schedule()]) await step('tabs');
   const second = await page.context().newPage();
   for (const [tab, body] of /** @type {const} */ ([

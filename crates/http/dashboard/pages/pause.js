@@ -27,9 +27,9 @@ export function Pause({ name }) {
   const read = (signal) => get(at`/queues/${name}`, { signal });
   const action = useAction({
     read,
-    submit: async ({ write }, before) => {
-      // A pause has no version, and a short one would end someone else's.
-      if (duration && !before.pause_left_s && (await read()).pause_left_s)
+    submit: async ({ write, wasLost }, before) => {
+      // A pause has no version, and a short one would end someone else's. After a lost response, it is our own.
+      if (duration && !wasLost && !before.pause_left_s && (await read()).pause_left_s)
         throw outdated(`${name} has been paused since you opened this dialog.`);
       const json = duration ? { for_s: Math.max(1, parseDuration(duration)) } : {};
       await write('POST', at`/queues/${name}/pause`, { json });
