@@ -175,6 +175,9 @@ export const outdated = (detail) => new Problem({ code: 'outdated', title: 'Noth
 export function ActionDialog({ action, title, label, kind = 'first', disabled, canStop, remedy, children }) {
   const { subject, problem, result, isBusy } = action;
   useLayoutEffect(() => void (result && !result.report && closeDialog()), [result]);
+  // In a long form, the problem appears below the visible part.
+  const buttons = useRef(/** @type {HTMLElement | null} */ (null));
+  useLayoutEffect(() => void (problem && buttons.current?.scrollIntoView({ block: 'nearest' })), [problem]);
   const end = () => {
     closeDialog();
     action.end();
@@ -198,7 +201,7 @@ export function ActionDialog({ action, title, label, kind = 'first', disabled, c
     <form onSubmit=${onSubmit} aria-busy=${isBusy}>
       <div>${isRead ? children : !problem && html`<p role="status">Loading…</p>`}</div>
       <${Fault} problem=${problem} again=${!isRead && reopenDialog} />
-      <div class="buttons">
+      <div class="buttons" ref=${buttons}>
         ${remedy}
         ${isRead && action.isOutdated && html`<button type="button" onClick=${reopenDialog}>Reload and start again</button>`}
         <button type="button" disabled=${isBusy && !canStop} onClick=${isBusy ? action.stop : close}>

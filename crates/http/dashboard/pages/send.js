@@ -3,6 +3,7 @@
 import { ActionDialog, preview, useAction, useFields } from '../action.js';
 import { Problem, at, get } from '../api.js';
 import { isJson } from '../json.js';
+import { isUnresolved } from '../outcomes.js';
 import { Field } from '../parts.js';
 import { html } from '../ui.js';
 import { DURATION_INPUT, parseDuration } from '../units.js';
@@ -106,6 +107,7 @@ export function SendCopy({ name, id }) {
     }
     <${Options} field=${field} isManaged=${managed} hasFixedLabels=${labels.some((label) => /[\r\n]/.test(label))} />
     ${!message?.finished && html`<p>The original is kept. Delete it if the copy takes its place.</p>`}
+    ${message && isUnresolved(message) && html`<p>The original then counts as retried.</p>`}
   <//>`;
 }
 
