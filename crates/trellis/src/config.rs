@@ -62,7 +62,8 @@ pub(crate) struct Config {
     /// Networks of load balancers, whose connections to `listen` must start with a PROXY header.
     /// Empty: none.
     pub proxy_protocol_from: Vec<String>,
-    /// Networks from which other nodes may connect. Empty: all.
+    /// Networks from which other nodes may connect; every node there is admitted. Empty: all may
+    /// connect, but only nodes found at an expected address are admitted.
     pub peer_allow: Vec<String>,
     /// Networks from which the admin port accepts connections. Empty: all.
     pub admin_allow: Vec<String>,
