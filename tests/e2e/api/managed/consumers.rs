@@ -72,7 +72,7 @@ fn a_late_response_of_the_old_receiver_has_no_effect() {
     for (name, status, header) in [
         ("gone", 410, ""),
         ("error", 500, ""),
-        ("busy", 503, "retry-after: 40000"),
+        ("busy", 503, "retry-after: 40000\r\n"),
     ] {
         let changed = Arc::new(Barrier::new(2));
         let waiting = Arc::clone(&changed);
