@@ -5,6 +5,7 @@ import functools
 import itertools
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -162,6 +163,10 @@ def upgrade_and_roll_back(release: Release) -> None:
         measure("rollback", loads, roll_back)
         measure("upgrade with the values file", loads, follow_the_manual)
         measure("rollback", loads, roll_back)
+        # The rollback has undone the change of proxy.revision, so the labels are outdated again.
+        terminal.run(re.sub(r"(?m)^helm upgrade .*\n", "", procedure("k8s-proxy-revision")))
+        count = release.kubectl("get", "daemonset/trellis-proxy", "--output=jsonpath={.status.desiredNumberScheduled}")
+        release.kubectl("wait", "daemonset/trellis-proxy", f"--for=jsonpath={{.status.updatedNumberScheduled}}={count}", "--timeout=60s")
     expect(processes(release, hosts) == before, "a proxy was restarted")
     finish(loads[0])
 
