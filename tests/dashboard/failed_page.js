@@ -116,7 +116,7 @@ function failedPageTests(browserTest, nodes, beanstalkd) {
     await page.getByRole('button', { name: 'Edit and send…' }).click();
     await page
       .getByRole('dialog')
-      .getByText(/n-gone.* does not exist/)
+      .getByText(/n-gone, which has been deleted/)
       .waitFor();
   });
 }

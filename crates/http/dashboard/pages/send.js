@@ -1,6 +1,6 @@
 // The dialogs that send a new message, or an edited copy of an existing one.
 
-import { ActionDialog, preview, useAction, useFields } from '../action.js';
+import { ActionDialog, outdated, preview, useAction, useFields } from '../action.js';
 import { Problem, at, get } from '../api.js';
 import { isJson } from '../json.js';
 import { isUnresolved } from '../outcomes.js';
@@ -72,18 +72,23 @@ function editable(message) {
 export function SendCopy({ name, id }) {
   const action = useAction({
     read: async (signal) => {
-      /** @type {[{queue: string, managed: boolean}, {message: Message}]} */
-      const [target, { message }] = await Promise.all([
-        preview('POST', at`/queues/${name}/messages/${id}/copy`, { json: { dry_run: true }, signal }),
-        get(at`/messages/${id}?encoding=base64`, { signal, bodies: 2 }),
-      ]);
-      return { ...target, message, body: message ? editable(message) : undefined };
+      /** @type {(holder: string) => Promise<{queue: string, managed: boolean}>} */
+      const check = (holder) =>
+        preview('POST', at`/queues/${holder}/messages/${id}/copy`, { json: { dry_run: true }, signal });
+      const target = await check(name);
+      // A dead letter is copied through its source, which recognizes a repeat even if the original has gone.
+      // That needs a permission of its own.
+      if (target.queue !== name) await check(target.queue);
+      /** @type {import('../types.js').Timeline} */
+      const { message } = await get(at`/messages/${id}?encoding=base64`, { signal, bodies: 2 });
+      if (message?.body_base64 === undefined) throw outdated(`The body of ${id} is no longer stored.`);
+      return { ...target, message, body: editable(message) };
     },
     submit: async ({ write }, { queue, message, body }) => {
       const isEdited = (/** @type {keyof Values} */ part) => values[part] !== initial[part];
       /** @type {object} */
       const json = {
-        ...(isEdited('body') && body && { body_base64: toBase64(values.body.replaceAll('\n', body.lineBreak)) }),
+        ...(isEdited('body') && { body_base64: toBase64(values.body.replaceAll('\n', body.lineBreak)) }),
         ...(isEdited('delay') && { delay_s: parseDuration(values.delay) }),
         ...(isEdited('key') && { key: values.key }),
         ...(isEdited('labels') && { labels: parseLabels(values.labels, message.labels) }),
@@ -101,7 +106,7 @@ export function SendCopy({ name, id }) {
     ${
       body?.obstacle
         ? html`<p class="health warn">The body cannot be edited here, because ${body.obstacle}. The copy has the same bytes.</p>`
-        : html`<${Field} label="Body" hint="The copy differs from the original only by your edits.">
+        : html`<${Field} label="Body" hint="Everything that you do not edit is copied. A key or label that the queue takes from the body follows your edit.">
           <textarea rows="8" autofocus spellcheck="false" ...${field('body')}></textarea>
         <//>`
     }
