@@ -460,3 +460,38 @@ browserTest('a form survives a run of its schedule, but not an edit in a second 
   await page.waitForFunction(() => document.querySelector('textarea')?.value === '3');
   assert.deepEqual(await scheduleState('tabs'), [3, false]);
 });
+
+browserTest('a send through a failover stays uncertain until it succeeds, and stores one job', async (page) => {
+  const confirm = await prepare(page, { ...CASES['send a job'], given: [queue()] }, 'failover');
+  for (const [code, detail, says] of /** @type {const} */ ([
+    ['outcome_unknown', 'retry it on any node', /Check before you retry/],
+    ['no_majority', 'the request had no effect', /earlier attempt, whose response was lost/],
+  ])) {
+    const fail = async (/** @type {import('playwright-core').Route} */ route) => {
+      if (code === 'outcome_unknown') await route.fetch();
+      await route.fulfill({ status: 503, json: { status: 503, code, title: code, detail } });
+    };
+    await page.route('**/failover/messages', fail, { times: 1 });
+    await confirm.click();
+    await page.getByRole('dialog').getByText(says).waitFor();
+  }
+  await confirm.click();
+  await page.getByRole('dialog').waitFor({ state: 'detached' });
+  assert.equal(await ready('failover'), 1);
+});
+
+browserTest('the settings form follows a restore, which lowers the version', async (page) => {
+  await reset(page);
+  await queue({ max_retries: 7 })('restored');
+  const json = await callApi('GET', '/queues/restored/stats');
+  await queue({ max_retries: 8 })('restored');
+  const showsRetries = (/** @type {string} */ text) =>
+    page.waitForFunction(
+      (value) => /** @type {HTMLInputElement | null} */ (document.querySelector('[name=max_retries]'))?.value === value,
+      text,
+    );
+  await page.goto(`${nodes[0]}/#/queues/restored/settings`);
+  await showsRetries('8');
+  await page.route('**/restored/stats', (route) => route.fulfill({ json }));
+  await showsRetries('7');
+});

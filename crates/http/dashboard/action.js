@@ -3,7 +3,7 @@
 // An action reads its subject when it starts, and the page shows what will change. The action then submits the
 // version or selection that it has read, blocks until the response arrives, and reports that response.
 
-import { Problem, problemOf, request } from './api.js';
+import { MAY_HAVE_ACTED, Problem, problemOf, request } from './api.js';
 import { Act, Dialog, closeDialog, reopenDialog } from './dialog.js';
 import { refresh } from './live.js';
 import { Fault, notify } from './parts.js';
@@ -55,6 +55,9 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from './ui.js';
 /** After these problems, a write may or may not have taken effect. */
 const UNKNOWN_OUTCOMES = ['unanswered', 'outcome_unknown', 'internal_error'];
 
+/** After these problems, the subject must be read again. A selection expires after an hour. */
+const OUTDATED = ['conflict', 'outdated', 'selection_needed'];
+
 /**
  * Sends a request that changes nothing, although its method is not GET.
  * @param {string} method
@@ -90,10 +93,14 @@ async function send(lost, ...[method, path, { version, isNew, key, ...options } 
     const problem = problemOf(error);
     if (UNKNOWN_OUTCOMES.includes(problem.code)) {
       lost.set(content, headers['idempotency-key']);
-      throw problem;
+      // The node advises retrying on any node, but the page of another node would not have this key.
+      const cause = problem.code === 'internal_error' ? `${problem.detail}. ` : '';
+      throw new Problem({ ...problem, detail: cause + MAY_HAVE_ACTED });
     }
     if (method === 'DELETE' && problem.status === 404 && lost.has(content)) return null;
-    if (lost.size === 0 || ![404, 409].includes(problem.status)) throw problem;
+    // The earlier attempt may be the cause of this problem. Or an outage says that the request had no effect.
+    const mayMislead = [404, 409].includes(problem.status) || problem.status >= 429;
+    if (lost.size === 0 || !mayMislead) throw problem;
     const detail = `${problem.detail}. Your earlier attempt, whose response was lost, may have taken effect.`;
     throw new Problem({ ...problem, detail });
   }
@@ -149,7 +156,7 @@ export function useAction({ read, submit }) {
     subject,
     isBusy: Boolean(state.isBusy),
     wasLost: own.lost.size > 0,
-    isOutdated: Boolean(read) && ['conflict', 'outdated'].includes(state.problem?.code ?? ''),
+    isOutdated: Boolean(read) && OUTDATED.includes(state.problem?.code ?? ''),
     run,
     stop: () => void (own.isStopped = true),
     end: () => end(state.result),

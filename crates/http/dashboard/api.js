@@ -82,7 +82,7 @@ export function at(texts, ...parts) {
  */
 function permissionFor(method, path) {
   if (method === 'PATCH' || /\/(actions|preview|copy)$/.test(path)) return undefined;
-  const right = method === 'GET' ? 'read' : path.endsWith('/messages') ? 'produce' : 'admin';
+  const right = method === 'GET' ? 'read' : /.\/[^/]+\/(messages|put)$/.test(path) ? 'produce' : 'admin';
   const [, group, queue] = path.split(/[/?]/);
   return `${right} ${group === 'queues' ? (queue ?? '') : '*'}`;
 }
@@ -180,8 +180,10 @@ export const get = (path, options) => request('GET', path, { ...options, isRead:
  */
 export const getGlobal = async (path, options) => (may('read', '*') ? get(path, options) : undefined);
 
+export const MAY_HAVE_ACTED = 'The request may have taken effect. Check before you retry.';
+
 /** @param {boolean} [isRead] */
 function unanswered(isRead) {
-  const detail = isRead ? '' : 'The request may have taken effect. Check before you retry.';
+  const detail = isRead ? '' : MAY_HAVE_ACTED;
   return new Problem({ code: 'unanswered', title: 'This node is not responding', detail });
 }

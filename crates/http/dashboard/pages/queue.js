@@ -53,6 +53,8 @@ export function QueuePage({ name, rest, cluster }) {
   const wasPlain = useRef(false);
   if (queue) wasPlain.current = isPlain;
   const isGone = ['queue_not_found', 'name'].includes(problem?.code ?? '');
+  // The page of a finished job does not refresh, but its history is deleted with the queue.
+  const messageKey = `${id} ${isGone && !wasPlain.current}`;
   return html`<p class="way"><a href=${to(['queues'])}>Queues</a></p>
     <${Heading} name=${name} queue=${queue} />
     ${
@@ -67,7 +69,7 @@ export function QueuePage({ name, rest, cluster }) {
         ? html`<${Empty}>This plain tube has no jobs left. It reappears with its next job.<//>`
         : html`<${Fault} problem=${problem} again=${again} />`
     }
-    ${page === 'messages' && id && html`<${MessagePage} key=${id} name=${name} id=${id} cluster=${cluster} />`}
+    ${page === 'messages' && id && html`<${MessagePage} key=${messageKey} name=${name} id=${id} cluster=${cluster} />`}
     ${
       !problem?.isRefusal &&
       html`${page === 'messages' && !id && (queue || problem) && html`<${ListPage} name=${name} cluster=${cluster} queue=${queue} />`}

@@ -44,13 +44,15 @@ export function Plain({ name }) {
 
 /** @param {{name: string, version: number, settings: Settings}} props */
 function Managed({ name, version, settings }) {
-  const [base, setBase] = useState({ version, form: formOf(settings) });
+  // After a save, the page has the version `replaced` until it has refreshed.
+  const [base, setBase] = useState({ version, replaced: version, form: formOf(settings) });
   const [form, setForm] = useState(base.form);
   const [loss, setLoss] = useState('');
   const changed = Object.keys(form).filter((path) => form[path] !== base.form[path]);
   const [before, values] = [valuesOf(base.form), valuesOf(form)];
   const json = patchOf(changed, values);
-  const isStale = version > base.version;
+  // The restore of a backup can lower the version.
+  const isStale = version !== base.version && version !== base.replaced;
   const action = useAction({
     submit: async ({ write }) => {
       // While the warning is shown, only its button can submit.
@@ -63,7 +65,7 @@ function Managed({ name, version, settings }) {
       const request = write('PATCH', at`/queues/${name}`, { json, version: base.version });
       const saved = /** @type {Required<Queue>} */ (await request.finally(() => setLoss('')));
       const fresh = formOf(saved.settings);
-      setBase({ version: saved.version, form: fresh });
+      setBase({ version: saved.version, replaced: base.version, form: fresh });
       // The user may have gone on typing.
       setForm((latest) => ({
         ...fresh,
@@ -75,7 +77,7 @@ function Managed({ name, version, settings }) {
   const { problem, isBusy } = action;
   const start = () => {
     const fresh = formOf(settings);
-    setBase({ version, form: fresh });
+    setBase({ version, replaced: version, form: fresh });
     setForm(fresh);
     action.clear();
   };
@@ -83,6 +85,7 @@ function Managed({ name, version, settings }) {
     // The form's values are already in force if only the response was lost.
     const isSaved = JSON.stringify(valuesOf(formOf(settings))) === JSON.stringify(values);
     if (isStale && (changed.length === 0 || isSaved)) start();
+    else if (version === base.version) setBase((old) => ({ ...old, replaced: old.version }));
   }, [version]);
   const save = (/** @type {Event} */ event) => {
     event.preventDefault();
