@@ -1,4 +1,4 @@
-# The same checks as .ci/run, in parallel.
+# The same checks as .ci/run, in parallel. `make check` compares the jobs with the `ci` rows of tests/suites.txt.
 name: CI
 
 on:
@@ -12,16 +12,16 @@ permissions:
 
 jobs:
   test:
-    name: ${{ matrix.name }}
+    name: ${{ matrix.suites }}
     strategy:
       fail-fast: false
       matrix:
         include:
-          - {name: check, cache: check, arguments: check}
-          - {name: main, cache: test, arguments: test}
-          - {name: long, cache: test, arguments: test-long}
-          - {name: compat, cache: compat, arguments: test-compat}
-          - {name: upgrade-faults, cache: upgrade, arguments: 'test TIERS="upgrade faults"'}
+          - {suites: check docs, cache: check}
+          - {suites: test, cache: test}
+          - {suites: test-long, cache: test}
+          - {suites: test-compat, cache: compat}
+          - {suites: test-upgrade test-faults, cache: upgrade}
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -30,7 +30,7 @@ jobs:
           # The upgrade tests build the previous release from the history.
           fetch-depth: 0
           persist-credentials: false
-      - uses: ./.github/actions/make
+      - uses: ./.github/actions/suites
         with:
-          arguments: ${{ matrix.arguments }}
+          suites: ${{ matrix.suites }}
           cache: ${{ matrix.cache }}

@@ -9,26 +9,26 @@ permissions:
   contents: read
 
 jobs:
-  # The suites of `make nightly`.
+  # `make check` compares these jobs with the `nightly` rows of tests/suites.txt.
   suite:
-    name: ${{ matrix.target }}
+    name: ${{ matrix.suites }}
     strategy:
       fail-fast: false
       matrix:
         include:
-          - {target: test-nightly, cache: releases}
-          - {target: connector-check, cache: frameworks}
-          - {target: model, cache: simulation}
-          - {target: sim, cache: simulation}
-          - {target: chaos, cache: server}
-          - {target: disks, cache: server}
-          - {target: new-seeds, cache: server}
-          - {target: soak, cache: server}
-          - {target: memory-check, cache: server}
-          - {target: tolerance-check, cache: server}
-          - {target: api-check, cache: server}
-          - {target: sqs-check, cache: server}
-          - {target: seeded-bugs, cache: test}
+          - {suites: test-nightly, cache: releases}
+          - {suites: connectors, cache: frameworks}
+          - {suites: model, cache: simulation}
+          - {suites: sim, cache: simulation}
+          - {suites: chaos, cache: server}
+          - {suites: disks, cache: server}
+          - {suites: new-seeds, cache: server}
+          - {suites: soak, cache: server}
+          - {suites: memory, cache: server}
+          - {suites: tolerance, cache: server}
+          - {suites: api, cache: server}
+          - {suites: sqs, cache: server}
+          - {suites: seeded-bugs, cache: test}
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
@@ -37,15 +37,15 @@ jobs:
           # The mixed clusters build earlier releases from the history.
           fetch-depth: 0
           persist-credentials: false
-      - uses: ./.github/actions/make
+      - uses: ./.github/actions/suites
         with:
-          arguments: ${{ matrix.target }}
+          suites: ${{ matrix.suites }}
           cache: ${{ matrix.cache }}
       # The results, and the histories and logs of failed runs.
       - if: ${{ !cancelled() }}
         uses: actions/upload-artifact@v7
         with:
-          name: output-${{ matrix.target }}
+          name: output-${{ matrix.suites }}
           path: output
           if-no-files-found: ignore
 
@@ -67,9 +67,9 @@ jobs:
         run: |
           mkdir -p ~/.cache/trellis/results
           for file in outputs/*/results/*.jsonl; do cat "$file" >>~/.cache/trellis/results/"${file##*/}"; done
-      - uses: ./.github/actions/make
+      - uses: ./.github/actions/suites
         with:
-          arguments: fault-report
+          suites: fault-report
           cache: report
       - uses: actions/upload-artifact@v7
         with:
@@ -84,7 +84,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install nightly --profile minimal && cargo +nightly install --locked cargo-fuzz
-      - run: make fuzz
+      - run: tests/run fuzz
 
   deny:
     runs-on: ubuntu-24.04
@@ -94,4 +94,4 @@ jobs:
         with:
           persist-credentials: false
       - run: sh tests/scripts/install.sh rust && sh tests/scripts/cargo.sh install --locked cargo-deny
-      - run: make deny
+      - run: tests/run deny

@@ -268,7 +268,7 @@ fn run_chaos(args: RunArgs) -> Result<bool> {
         (None, None) => String::new(),
     };
     println!("seed {seed}, commit {}", settings.commit);
-    println!("replay: make chaos SEED={seed}{replay_options}");
+    println!("replay: tests/run chaos SEED={seed}{replay_options}");
     let mut runner = Runner::new(args.results);
     match (scenario, args.minutes) {
         (Some(scenario), minutes) => {

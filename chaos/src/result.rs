@@ -78,9 +78,9 @@ pub struct RunResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Suite {
-    /// A sequence of nemeses, run by `make chaos`.
+    /// A sequence of nemeses, run by `tests/run chaos`.
     Chaos,
-    /// A disk scenario, run by `make disks`.
+    /// A disk scenario, run by `tests/run disks`.
     Disks,
 }
 
@@ -165,10 +165,10 @@ impl RunResult {
     pub fn replay_command(&self) -> String {
         let (seed, scenario) = (self.seed, &self.scenario);
         match (self.suite, self.rounds) {
-            (Suite::Chaos, _) => format!("make chaos SEED={seed} SCENARIO='{scenario}'"),
-            (Suite::Disks, None) => format!("make disks SEED={seed} DISKS={scenario}"),
+            (Suite::Chaos, _) => format!("tests/run chaos SEED={seed} SCENARIO='{scenario}'"),
+            (Suite::Disks, None) => format!("tests/run disks SEED={seed} DISKS={scenario}"),
             (Suite::Disks, Some(rounds)) => {
-                format!("make disks SEED={seed} DISKS={scenario} CUTS={rounds}")
+                format!("tests/run disks SEED={seed} DISKS={scenario} CUTS={rounds}")
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Short runs of three disk scenarios. `make disks` runs all scenarios with more rounds.
+//! Short runs of three disk scenarios. `tests/run disks` runs all scenarios with more rounds.
 
 use std::{
     path::Path,

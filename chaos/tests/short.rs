@@ -1,5 +1,5 @@
-//! Short chaos scenarios. They need root, because the nodes run in network namespaces. `make chaos`
-//! runs the long ones.
+//! Short chaos scenarios. They need root, because the nodes run in network namespaces.
+//! `tests/run chaos` runs the long ones.
 
 use std::env;
 

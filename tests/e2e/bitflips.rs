@@ -442,8 +442,8 @@ fn fault_number(kind: &str) -> u32 {
     }
 }
 
-/// Appends a result for `make fault-report` to a file in the directory `TRELLIS_RESULTS`, if that
-/// is set.
+/// Appends a result for `tests/run fault-report` to a file in the directory `TRELLIS_RESULTS`, if
+/// that is set.
 fn record_result(line: &Value) {
     use io::Write as _;
     let Some(dir) = std::env::var_os("TRELLIS_RESULTS").map(PathBuf::from) else {

@@ -1,5 +1,5 @@
-//! Tests that take minutes, or need a lot of memory or an optimized server. Only `make soak` runs
-//! them; see `Cargo.toml`.
+//! Tests that take minutes, or need a lot of memory or an optimized server. Only `tests/run soak`
+//! runs them; see `Cargo.toml`.
 
 use std::{
     env, fs, io,
@@ -331,7 +331,7 @@ fn a_wall_clock_step_neither_shortens_nor_extends_timers() {
     );
     assert!(
         Path::new(&library).exists(),
-        "{library} is installed (make soak installs it)"
+        "{library} is installed (tests/run soak installs it)"
     );
     let binary = trellis_binary().expect("the binary was built");
     let dir = tempfile::tempdir().expect("a directory");

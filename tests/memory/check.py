@@ -78,7 +78,7 @@ def main() -> int:
         print("\n".join(f"{name}: {from_name(name)}" for name in names))
         return 0
     if os.geteuid() != 0:
-        sys.exit("memory-check: cgroups and network namespaces need root")
+        sys.exit("memory: cgroups and network namespaces need root")
     arguments.logs.mkdir(parents=True, exist_ok=True)
     run = partial(run_draw, arguments.binary.resolve(), arguments.logs)
     with ThreadPoolExecutor(arguments.jobs) as pool:

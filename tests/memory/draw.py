@@ -49,7 +49,7 @@ class Draw:
 
 # These seeds keep their meaning when the lists change.
 FIXED = {
-    # `make test-faults` runs this draw with a debug build. A single node needs no timely heartbeats.
+    # `tests/run test-faults` runs this draw with a debug build. A single node needs no timely heartbeats.
     1: Draw(
         [loads.largest_jobs, loads.long_polls, loads.unfinished_headers],
         faults.slow_disk,

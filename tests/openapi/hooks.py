@@ -1,4 +1,4 @@
-"""Schemathesis hooks for `make api-check`."""
+"""Schemathesis hooks for `tests/run api`."""
 
 import base64
 from typing import Any

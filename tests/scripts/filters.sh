@@ -1,6 +1,6 @@
 #!/bin/sh
 # Takes the arguments of `cargo test`, and fails if one of the filters among them matches no test. Cargo itself would report
-# success, so that renaming a test would silently remove it from a make target. cargo.sh runs this before the tests.
+# success, so that renaming a test would silently remove it from a suite. cargo.sh runs this before the tests.
 set -euf
 
 filters=

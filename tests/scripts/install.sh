@@ -13,7 +13,7 @@
 #   clients    test, sqs, dashboard, nginx, the client libraries of six languages, and a browser
 #   frameworks clients, Supervisor, and current versions of PHP, Laravel and Symfony; fails without micromamba
 #   sqs        HAProxy and the Python packages of tests/sqs
-#   sqs-tools  sqs, npm and Maven, for the further clients of `make sqs-check`; fails without micromamba
+#   sqs-tools  sqs, npm and Maven, for the further clients of `tests/run sqs`; fails without micromamba
 #   dashboard  Node.js and the npm packages that check the dashboard
 #   php        PHP, PHP_CodeSniffer, PHPMD and PHPUnit, which check deploy/php
 #   deploy     python, and the tools that check deploy/: promtool, HAProxy, dpkg-dev and Helm
@@ -21,10 +21,10 @@
 #   docs       Python and mdBook
 #   scripts    actionlint and ShellCheck
 #   python     the Python packages of deploy, which include ruff and mypy
-#   memory     Python and the tools that `make memory-check` runs
-#   tolerance  Python and the tools that `make tolerance-check` runs
-#   peers      the servers that `make bench-peers` compares with, where available
-#   managed    the servers that `make bench-managed` uses
+#   memory     Python and the tools that `tests/run memory` runs
+#   tolerance  Python and the tools that `tests/run tolerance` runs
+#   peers      the servers that `tests/run bench-peers` compares with, where available
+#   managed    the servers that `tests/run bench-managed` uses
 #
 # It never prompts, and starts or enables no service. It first installs the Debian packages of all groups in one step, as
 # root or through passwordless sudo. Everything else, including servers, goes into the build cache. If nothing is missing,
@@ -263,7 +263,7 @@ install_dashboard() {
     cp $wanted "$place/installed.json"
 }
 
-# Not every release of Debian has these, and `make check-php` requires them only in CI.
+# Not every release of Debian has these, and `tests/run check-php` requires them only in CI.
 install_php_linters() {
     for package in $(missing_tools phpcs=php-codesniffer phpmd=phpmd); do
         (apt_install "$package") || say "install: continuing without $package"
@@ -400,7 +400,7 @@ groups=$(for group; do expand "$group"; done)
 groups=$(printf '%s\n' "$groups" | awk '!seen[$0]++')
 # shellcheck disable=SC2046 # one package per word
 apt_install $(for group in $groups; do missing_packages "$group"; done | tr ' ' '\n' | sort -u)
-# Other make targets may be installing into the same cache.
+# Other commands may be installing into the same cache.
 exec 9>"$BUILD_CACHE/install.lock"
 flock 9
 for group in $groups; do

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds the server and prints the path of the binary. Every make target gets its server from here.
+# Builds the server and prints the path of the binary. Every make target and suite gets its server from here.
 #
 #   sh tests/scripts/server.sh dev        unoptimized; shares its build with the tests
 #   sh tests/scripts/server.sh run        dev without jemalloc, which takes minutes to compile; for `make run`

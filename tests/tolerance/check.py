@@ -67,7 +67,7 @@ def main() -> int:
         print("\n".join(f"{seed}: {Draw(seed)}" for seed in seeds))
         return 0
     if os.geteuid() != 0:
-        sys.exit("tolerance-check: network and mount namespaces need root")
+        sys.exit("tolerance: network and mount namespaces need root")
     arguments.logs.mkdir(parents=True, exist_ok=True)
     run = partial(run_seed, arguments.binary.resolve(), arguments.logs)
     with ThreadPoolExecutor(arguments.jobs) as pool:

@@ -66,8 +66,8 @@ fn delete(address: SocketAddr, job: JobId) -> Result<Reply> {
 /// Both followers run low on disk space and then recover. Meanwhile every node must refuse puts but
 /// accept deletes.
 ///
-/// This scenario puts its own jobs, so it records no history. `make chaos SCENARIO=disk-low` tests
-/// the same fault under a recorded workload.
+/// This scenario puts its own jobs, so it records no history. `tests/run chaos SCENARIO=disk-low`
+/// tests the same fault under a recorded workload.
 pub(super) fn low_space(context: &ScenarioContext) -> Result<Outcome> {
     let cluster = context.launch_with(&LoopbackSetup {
         settings: vec![

@@ -30,7 +30,7 @@ fn render(results: &Results) -> Result<String> {
     write!(
         out,
         "# Fault report\n\n\
-         This report lists the injected faults and what clients observed. `make fault-report` generates it from recorded\n\
+         This report lists the injected faults and what clients observed. `tests/run fault-report` generates it from recorded\n\
          results. A run *passed* if no invariant was violated, and *failed* otherwise. It is *inconclusive*, and not counted, if its\n\
          faults had no effect or too few operations were acknowledged. An outcome is *unknown* if the client got no response.\n\
          `tests/checker/src/invariant.rs` defines the invariants.\n\n"
@@ -45,8 +45,8 @@ fn render(results: &Results) -> Result<String> {
     write!(
         out,
         "\n## Reproducing a run\n\n\
-         `make chaos SEED=n SCENARIO='name'` injects the same faults in the same order. Real processes are not deterministic,\n\
-         so the history may differ. `make sim SEED=n` reproduces a simulation run byte for byte.\n"
+         `tests/run chaos SEED=n SCENARIO='name'` injects the same faults in the same order. Real processes are not deterministic,\n\
+         so the history may differ. `tests/run sim SEED=n` reproduces a simulation run byte for byte.\n"
     )?;
     Ok(out)
 }
@@ -224,7 +224,7 @@ fn write_runs_not_passed(out: &mut String, results: &Results) -> Result<()> {
         .iter()
         .filter(|run| !run.passed)
         .map(|run: &SimResult| {
-            let replay = format!("`make sim SEED={}`", run.seed);
+            let replay = format!("`tests/run sim SEED={}`", run.seed);
             (
                 run.verdict(),
                 replay,
@@ -409,11 +409,9 @@ mod tests {
         let line = line.expect("a line for fault 1");
         let cells: Vec<&str> = line.split(" | ").collect();
         assert_eq!(cells[2..6], ["2 + 1", "180000", "9", "900 / 900"]);
-        assert!(
-            text.contains(
-                "- failed: `make chaos SEED=7 SCENARIO='kills'` at 0.1.0 (abc): I1: lost"
-            )
-        );
+        assert!(text.contains(
+            "- failed: `tests/run chaos SEED=7 SCENARIO='kills'` at 0.1.0 (abc): I1: lost"
+        ));
         assert_eq!(
             text.lines().filter(|line| line.starts_with("| ")).count(),
             // There is a row for each of the three suites and for each fault. Their tables and that

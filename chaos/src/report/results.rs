@@ -88,8 +88,12 @@ impl Results {
     ///
     /// The error for a line that cannot be parsed includes its file and line number.
     pub(super) fn read(dir: &Path, bugs_dir: &Path) -> Result<Self> {
-        let files = list_files(dir, "jsonl")
-            .with_context(|| format!("no results in {}: run `make chaos` first", dir.display()))?;
+        let files = list_files(dir, "jsonl").with_context(|| {
+            format!(
+                "no results in {}: run `tests/run chaos` first",
+                dir.display()
+            )
+        })?;
         let mut results = Self::default();
         for file in files {
             for (number, line) in fs::read_to_string(&file)?.lines().enumerate() {

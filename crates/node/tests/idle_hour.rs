@@ -12,8 +12,8 @@ use trellis_harness::{
 };
 use trellis_types::NodeId;
 
-/// The idle time. It is an hour in optimized builds (`make soak`), and less in debug builds, where
-/// that would take a minute of real time.
+/// The idle time. It is an hour in optimized builds (`tests/run soak`), and less in debug builds,
+/// where that would take a minute of real time.
 const IDLE: Duration = if cfg!(debug_assertions) {
     Duration::from_secs(180)
 } else {

@@ -1,8 +1,8 @@
 //! Sends and processes messages over HTTP while nodes are killed. Clients retry each failed
 //! request, and every message must be acknowledged exactly once.
 //!
-//! `TRELLIS_MESSAGES` sets the number of messages (100,000 in `make soak`). `TRELLIS_SEED` seeds
-//! the workers' choices and the order of the kills.
+//! `TRELLIS_MESSAGES` sets the number of messages (100,000 in `tests/run soak`). `TRELLIS_SEED`
+//! seeds the workers' choices and the order of the kills.
 
 use std::{
     collections::HashMap,

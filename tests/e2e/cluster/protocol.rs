@@ -56,7 +56,7 @@ fn load_scripts() -> Vec<Script> {
 }
 
 /// Returns how late a reply may be: `TRELLIS_TALK_LATE_MS`, or three seconds by default. This
-/// applies only to runs that check latency, such as `make soak`.
+/// applies only to runs that check latency, such as `tests/run soak`.
 fn late_tolerance() -> Duration {
     let ms = env::var("TRELLIS_TALK_LATE_MS")
         .ok()

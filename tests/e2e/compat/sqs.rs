@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use trellis_testkit::{process::trellis_binary, repository_path};
 
-/// Some tests are repeated with the roles of two shards or nodes exchanged. Only `make sqs-check`
+/// Some tests are repeated with the roles of two shards or nodes exchanged. Only `tests/run sqs`
 /// runs those repetitions.
 #[test]
 fn the_python_suite_passes_over_json() {
@@ -12,7 +12,7 @@ fn the_python_suite_passes_over_json() {
     run_suite("json", &["-k", selection]);
 }
 
-/// The protocols differ only in their encoding, so only `make sqs-check` repeats the other files
+/// The protocols differ only in their encoding, so only `tests/run sqs` repeats the other files
 /// over this one.
 #[test]
 fn queues_and_messages_work_over_the_query_protocol() {

@@ -1,4 +1,4 @@
-//! One draw of `make memory-check`, which overloads nodes under a real memory limit.
+//! One draw of `tests/run memory`, which overloads nodes under a real memory limit.
 
 use std::process::{Command, Stdio};
 

@@ -1,4 +1,4 @@
-//! A few draws of `make tolerance-check`, which compares the assessment with injected faults.
+//! A few draws of `tests/run tolerance`, which compares the assessment with injected faults.
 
 use std::process::{Command, Stdio};
 

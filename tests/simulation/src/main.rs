@@ -179,7 +179,7 @@ fn simulate_cluster(args: ClusterArgs) -> ExitCode {
     }
     if let Some(seeds) = args.seeds.clone() {
         println!(
-            "seeds {}..{} of commit {commit}; replay one: make sim SEED=n",
+            "seeds {}..{} of commit {commit}; replay one: tests/run sim SEED=n",
             seeds.start(),
             seeds.end()
         );
@@ -240,7 +240,7 @@ fn simulate_seed(args: &ClusterArgs, seed: u64, commit: String) -> ExitCode {
     let forced = args.forced_kind();
     let options = forced.map_or(String::new(), |kind| format!(" SIM={}", kind.flag()));
     println!(
-        "seed {seed} of commit {commit}; replay: make sim SEED={seed} SECONDS={seconds}{options}"
+        "seed {seed} of commit {commit}; replay: tests/run sim SEED={seed} SECONDS={seconds}{options}"
     );
     let history = args.histories.join(format!("seed-{seed}.jsonl"));
     let config = RunConfig {

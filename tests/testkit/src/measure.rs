@@ -31,7 +31,7 @@ pub(crate) fn checks_latency() -> bool {
 }
 
 /// Asserts that `measured` is below `bound`, but only if `TRELLIS_LATENCY_BOUNDS` is set.
-/// `make soak` sets it, because it runs an optimized server and one test at a time; elsewhere,
+/// `tests/run soak` sets it, because it runs an optimized server and one test at a time; elsewhere,
 /// latency reflects the machine's load.
 #[track_caller]
 pub fn assert_latency_below(measured: Duration, bound: Duration) {

@@ -1,4 +1,4 @@
-//! Tests `tests/scripts/cargo.sh`, through which the make targets select tests by name.
+//! Tests `tests/scripts/cargo.sh`, through which the suites select tests by name.
 
 use std::{fs, path::Path, process::Output};
 

@@ -184,7 +184,7 @@ mod tests {
     }
 
     /// No sum includes the heap of busy or HTTP connections, Adf, snapshots, lists of tubes, or
-    /// the requests that other nodes forward. `make memory-check` measures a whole node.
+    /// the requests that other nodes forward. `tests/run memory` measures a whole node.
     #[test]
     fn the_sizes_add_up_for_every_memory_limit() {
         for mib in 128..=64 * 1_024 {

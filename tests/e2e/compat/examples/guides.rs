@@ -62,7 +62,7 @@ fn readme(shell: &Shell) {
     page.run(shell, "queues set emails");
     let settings = &shell.queue("emails")["settings"];
     assert_eq!(settings["dead_letter_queue"], "failed");
-    page.next("helm install"); // `make k8s-check` runs this block.
+    page.next("helm install"); // `tests/run k8s` runs this block.
     page.finish();
 }
 

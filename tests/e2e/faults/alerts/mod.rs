@@ -244,7 +244,7 @@ impl Site {
         let library = format!("/usr/lib/{architecture}-linux-gnu/faketime/libfaketimeMT.so.1");
         assert!(
             fs::exists(&library).unwrap_or(false),
-            "{library} is installed (make test-nightly installs it)"
+            "{library} is installed (tests/run test-nightly installs it)"
         );
         self.skipped_s += seconds;
         for node in 0..NODES {

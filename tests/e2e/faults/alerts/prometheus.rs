@@ -95,7 +95,7 @@ pub(super) fn assert_alerts(cases: &[Case]) {
         .args(["test", "rules"])
         .arg(path)
         .output()
-        .expect("promtool is installed (make test-nightly installs it)");
+        .expect("promtool is installed (tests/run test-nightly installs it)");
     assert!(
         output.status.success(),
         "{}{}",

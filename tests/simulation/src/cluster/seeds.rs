@@ -45,7 +45,7 @@ pub struct SeedSeries {
     pub history_dir: PathBuf,
     /// The commit under test.
     pub commit: String,
-    /// A file to which one JSON line is appended per outcome, for `make fault-report`.
+    /// A file to which one JSON line is appended per outcome, for `tests/run fault-report`.
     pub results: Option<PathBuf>,
     /// Whether to start further seeds after one has not passed.
     pub keep_going: bool,
@@ -183,7 +183,7 @@ fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start:
     false
 }
 
-/// Appends the outcome as one JSON line, in the format that `make fault-report` reads.
+/// Appends the outcome as one JSON line, in the format that `tests/run fault-report` reads.
 fn append_result(series: &SeedSeries, file: &Path, outcome: &Outcome) -> io::Result<()> {
     let coverage = outcome.verdict.as_ref().map(|verdict| &verdict.coverage);
     let line = serde_json::json!({

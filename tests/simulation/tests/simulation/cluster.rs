@@ -1,4 +1,4 @@
-//! Single seeds of the cluster simulation. `make sim SEEDS=1..500` runs many.
+//! Single seeds of the cluster simulation. `tests/run sim SEEDS=1..500` runs many.
 //!
 //! Each test is named after the faults or options that its seed selects, and asserts them if they
 //! are visible in the outcome. The bugs in `tests/mutations` rely on these seeds to be caught. The
@@ -64,7 +64,7 @@ impl Run {
         }
     }
 
-    /// Runs a seed as `make sim` does. It must pass.
+    /// Runs a seed as `tests/run sim` does. It must pass.
     fn passing(seed: u64) -> Self {
         let run = Self::new(seed, 25);
         // The output begins with the command that replays the run.

@@ -1,5 +1,5 @@
 //! A short run of the model checker: bounded searches, a few thousand random walks, and each
-//! dropped rule. `make model` runs the full check.
+//! dropped rule. `tests/run model` runs the full check.
 
 use std::time::Duration;
 

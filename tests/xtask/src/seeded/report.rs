@@ -13,7 +13,7 @@ use super::{
     runner::{Check, Outcome},
 };
 
-/// Writes one JSON line per bug for `make fault-report`.
+/// Writes one JSON line per bug for `tests/run fault-report`.
 pub(super) struct Report {
     results: File,
     commit: String,

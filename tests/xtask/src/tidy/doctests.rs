@@ -1,4 +1,4 @@
-//! Rejects doctests. No `make` target runs them, because cargo-nextest cannot, and Cargo would
+//! Rejects doctests. No suite runs them, because cargo-nextest cannot, and Cargo would
 //! compile every library to look for them.
 
 use super::{Finding, Tree};

@@ -11,7 +11,7 @@ const BANNED_IN_RUST: &[(&str, &str)] = &[
     ("dbg!", "leftover debugging code"),
     (
         "#[ignore",
-        "a test that does not run proves nothing; give a long one its own make target",
+        "a test that does not run proves nothing; give a long one a row in tests/suites.txt",
     ),
 ];
 

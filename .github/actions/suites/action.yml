@@ -1,9 +1,9 @@
-name: Run make
-description: Runs make as root, with a build cache that keeps the tools and the compiled dependencies between runs.
+name: Run suites
+description: Runs rows of tests/suites.txt as root, with a build cache that keeps the tools and the compiled dependencies between runs.
 
 inputs:
-  arguments:
-    description: The targets and variables
+  suites:
+    description: The names of the rows
     required: true
   cache:
     description: The name of the cache. Jobs that need the same tools and profiles can share one.
@@ -20,16 +20,16 @@ runs:
         restore-keys: ${{ inputs.cache }}-${{ runner.arch }}-
     # It provides binaries of the test runner and other tools, which would otherwise be compiled.
     - uses: mamba-org/setup-micromamba@v3
-    # Root is needed for the tests that inject network and disk faults. Root has no Rust, so make installs the pinned version.
-    - name: make ${{ inputs.arguments }}
+    # Root is needed for the tests that inject network and disk faults. Root has no Rust, so the rows install the pinned version.
+    - name: tests/run ${{ inputs.suites }}
       shell: bash
       env:
-        ARGUMENTS: ${{ inputs.arguments }}
+        ROWS: ${{ inputs.suites }}
       run: |
         cache=$HOME/.cache/trellis
         trap 'sudo chown -R "$(id -u)" "$cache"' EXIT
         xargs sudo env "PATH=$PATH" "BUILD_CACHE=$cache" "CARGO_HOME=$cache/cargo" CI=true CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 \
-          make <<<"$ARGUMENTS"
+          tests/run <<<"$ROWS"
     - name: Move the results out of the cache
       if: ${{ !cancelled() }}
       shell: bash
