@@ -1,4 +1,4 @@
-# Generated from deploy/chart by `make kustomize`. Do not edit.
+# Generated from deploy/chart by `tests/run kustomize`. Do not edit.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -192,7 +192,7 @@ def check_kustomize(write):
     if write:
         KUSTOMIZE.write_text(text)
     elif not KUSTOMIZE.exists() or KUSTOMIZE.read_text() != text:
-        problem("deploy/kustomize/trellis.yaml is not what the chart renders: make kustomize")
+        problem("deploy/kustomize/trellis.yaml is not what the chart renders: tests/run kustomize")
 
 
 def check_current_values(panel: dict) -> None:

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """The cluster of compose.yaml with its balancer, without a container engine: nodes are killed, stopped and upgraded while clients
-work. `make compose-check` runs it, as root.
+work. `tests/run compose` runs it, as root.
 
   compose_check.py [ROUNDS]     so many rolling upgrades (3); TRELLIS_BIN is the program, TRELLIS_NEW the one to upgrade to
 """

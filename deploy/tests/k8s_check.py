@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests the chart on a real Kubernetes cluster. `make k8s-check` runs it.
+"""Tests the chart on a real Kubernetes cluster. `tests/run k8s` runs it.
 
 It needs kubectl, Helm 3.18 or later, jq, openssl, pip, and three machines that can pull the images. Use a test cluster: the tests
 cordon, taint and drain machines. They create namespaces, PriorityClasses and the Prometheus Operator's kinds, and delete them

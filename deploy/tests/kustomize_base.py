@@ -4,7 +4,7 @@ import yaml
 
 from rendering import Json, render
 
-HEADER = "# Generated from deploy/chart by `make kustomize`. Do not edit.\n"
+HEADER = "# Generated from deploy/chart by `tests/run kustomize`. Do not edit.\n"
 
 
 def use_names_from_annotations(template: Json) -> None:

@@ -1,4 +1,4 @@
-// Checks that the dashboard agrees with a framework's record of the queue `emails`, for `make recipe-check`.
+// Checks that the dashboard agrees with a framework's record of the queue `emails`, for `tests/run recipes`.
 // Usage: run.sh fates.js URL <expected.json
 
 const assert = require('node:assert/strict');

@@ -1,5 +1,5 @@
 // Causes incidents in a Laravel application, and checks that the CLI, the API, the metrics and the dashboard show what
-// happened, for `make recipe-check`. It prints every mismatch, and fails at the end.
+// happened, for `tests/run recipes`. It prints every mismatch, and fails at the end.
 // Usage: run.sh incidents.js DIRECTORY, where the directory has the application of docs/recipes/laravel.md.
 
 const { setTimeout: sleep } = require('node:timers/promises');

@@ -2,7 +2,7 @@ apiVersion: v2
 name: trellis
 description: A replicated, highly available beanstalkd
 type: application
-# Both must equal the version in Cargo.toml; `make check-deploy` verifies this.
+# Both must equal the version in Cargo.toml; `tests/run check-deploy` verifies this.
 version: 0.9.0
 appVersion: 0.9.0
 kubeVersion: ">=1.28.0-0"
