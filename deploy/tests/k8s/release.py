@@ -59,7 +59,7 @@ class Release:
     def create_pod(self, name: str, container: Json, **spec: object) -> None:
         """Creates a pod that meets the restricted Pod Security Standard."""
         limits = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
-        user = {"runAsNonRoot": True, "runAsUser": 65532, "seccompProfile": {"type": "RuntimeDefault"}}
+        user = {"runAsNonRoot": True, "runAsUser": 65532, "runAsGroup": 65532, "seccompProfile": {"type": "RuntimeDefault"}}
         containers = [{"name": name, "imagePullPolicy": "IfNotPresent", "securityContext": limits, **container}]
         defaults = {"restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "securityContext": user}
         self.create("Pod", name, spec={"containers": containers, **defaults, **spec})
