@@ -7,7 +7,7 @@
 # with Debian 13's C library (glibc 2.41). For an image that you distribute, use an unpacked release archive as DIR, because it
 # has the third-party notices.
 
-FROM docker.io/library/rust:1.95-slim-bookworm AS build
+FROM docker.io/library/rust:1.100-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends g++ libclang-dev make
 WORKDIR /src
 COPY . .

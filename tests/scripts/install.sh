@@ -42,7 +42,7 @@ cd "$(dirname "$0")/../.."
 . tests/scripts/cache.sh
 . tests/scripts/packages.sh
 
-rust_wanted=1.95
+rust_wanted=1.100
 mdbook_wanted=0.5.2
 
 installed() { dpkg-query -W -f='${db:Status-Status}' "$1" 2>/dev/null | grep -qx installed; }

@@ -36,13 +36,9 @@ if [ ! -x "$program" ]; then
     # dependencies that are compiled already.
     target=$BUILD_CACHE/old/$commit/target
     rm -rf "$target"
-    mkdir -p "$target/debug/deps"
-    if [ -d "$CARGO_TARGET_DIR/debug/.fingerprint" ]; then
-        # Cargo's own lock keeps another build from changing the files meanwhile.
-        (cd "$CARGO_TARGET_DIR/debug" && exec 8<.cargo-lock && flock 8 && find .fingerprint build deps \( -name '*trellis*' -prune \) -o \
-            \( -path 'deps/*' ! -name '*.rlib' ! -name '*.rmeta' ! -name '*.so' ! -name '*.d' \) -o -type f -print0 |
-            tar -c --null -T - | tar -x -C "$target/debug")
-    fi
+    mkdir -p "$target/debug"
+    # Cargo's own lock keeps another build from changing the files meanwhile.
+    (cd "$CARGO_TARGET_DIR/debug" && flock .cargo-lock tar -c --exclude='build/trellis*' build | tar -x -C "$target/debug")
     # With today's profiles, which end the manifest, the copied dependencies are up to date.
     sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
     sed -n '/^\[profile\./,$p' Cargo.toml >>"$source/Cargo.toml"

@@ -1,16 +1,12 @@
 //! Translates the kernel's FUSE requests into calls on [`FaultyFs`].
 
-use std::{
-    ffi::OsStr,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{ffi::OsStr, sync::Arc, time::Duration};
 
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    InitFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
-    WriteFlags,
+    Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
+    InitFlags, KernelConfig, LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs,
+    ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
 };
 
 use crate::{
@@ -68,31 +64,22 @@ impl Filesystem for FuseAdapter {
         &self,
         _req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        requested: SetAttr,
         _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let effects = match size {
+        let effects = match requested.size {
             Some(_) => self.0.effects_for(Operation::Write, ino.0),
             None => Effects::default(),
         };
         let mut disk = self.0.disk.lock();
         let changes = AttributeChanges {
-            mode,
-            user: uid,
-            group: gid,
+            mode: requested.mode.map(|mode| mode.bits().into()),
+            user: requested.uid,
+            group: requested.gid,
         };
-        let result = match (effects.error, size) {
+        let result = match (effects.error, requested.size) {
             (Some(errno), _) => Err(errno),
             (None, Some(size)) => disk.resize(ino.0, size),
             (None, None) => Ok(()),
@@ -108,17 +95,20 @@ impl Filesystem for FuseAdapter {
 
     fn mkdir(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
+        owner: Owner,
+        _security_contexts: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let owner = (req.uid(), req.gid());
+        let mode = mode.difference(umask).bits().into();
+        let owner = (owner.uid, owner.gid);
         self.0.dispatch_create(parent.0, name, move |disk, name| {
             let created = disk.and_then(|disk| {
-                let ino = disk.create(parent.0, name, FileType::Directory, mode & !umask, owner)?;
+                let ino = disk.create(parent.0, name, FileType::Directory, mode, owner)?;
                 disk.stat(ino)
             });
             Self::send_entry(reply, created);
@@ -127,19 +117,22 @@ impl Filesystem for FuseAdapter {
 
     fn create(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        _flags: i32,
+        mode: Mode,
+        umask: Mode,
+        _flags: OpenFlags,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        _security_contexts: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let owner = (req.uid(), req.gid());
+        let mode = mode.difference(umask).bits().into();
+        let owner = (owner.uid, owner.gid);
         self.0.dispatch_create(parent.0, name, move |disk, name| {
             let opened = disk.and_then(|disk| {
-                let ino =
-                    disk.create(parent.0, name, FileType::RegularFile, mode & !umask, owner)?;
+                let ino = disk.create(parent.0, name, FileType::RegularFile, mode, owner)?;
                 Ok((disk.stat(ino)?, disk.open(ino)?))
             });
             match opened {
@@ -173,6 +166,7 @@ impl Filesystem for FuseAdapter {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !RenameFlags::RENAME_NOREPLACE.contains(flags) {
@@ -207,7 +201,14 @@ impl Filesystem for FuseAdapter {
             });
     }
 
-    fn open(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+    fn open(
+        &self,
+        _req: &Request,
+        ino: INodeNo,
+        _flags: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
         if let Some(errno) = self.0.effects_for(Operation::Open, ino.0).error {
             return reply.error(errno);
         }
@@ -373,16 +374,16 @@ impl Filesystem for FuseAdapter {
         _fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        // Mode 1 is `FALLOC_FL_KEEP_SIZE`, which reserves space without changing the size.
-        // Reservations are not modeled, so it does nothing.
+        // `FALLOC_FL_KEEP_SIZE` reserves space without changing the size. Reservations are not
+        // modeled, so it does nothing.
         let mut disk = self.0.disk.lock();
         let end = offset.saturating_add(length);
         let result = match mode {
-            1 => Ok(()),
-            0 => disk.stat(ino.0).and_then(|attr| {
+            FallocateFlags::FALLOC_FL_KEEP_SIZE => Ok(()),
+            _ if mode.is_empty() => disk.stat(ino.0).and_then(|attr| {
                 if attr.size < end {
                     disk.resize(ino.0, end)
                 } else {

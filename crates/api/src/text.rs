@@ -64,7 +64,7 @@ fn decode_escape(bytes: &[u8]) -> Option<(char, usize)> {
         b'r' => '\r',
         b't' => '\t',
         _ => {
-            let units = bytes.chunks_exact(6).map_while(|escape| {
+            let units = bytes.as_chunks::<6>().0.iter().map_while(|escape| {
                 let digits = str::from_utf8(escape.strip_prefix(b"\\u")?).ok()?;
                 u16::from_str_radix(digits, 16).ok()
             });

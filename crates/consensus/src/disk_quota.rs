@@ -28,7 +28,7 @@ impl DiskQuota {
             |remaining: u64| (remaining != u64::MAX).then(|| remaining.saturating_sub(bytes));
         let previous = self
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
         previous.unwrap_or_else(|unbounded| unbounded)
     }
 

@@ -103,7 +103,7 @@ impl SocketLimits {
         let slots = fitting(step) - fitting(step + 1);
         let take = |used| (used < slots).then_some(used + 1);
         self.used_slots[step]
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .is_ok()
     }
 

@@ -79,8 +79,8 @@ fn a_copy_waits_for_the_frozen_original_and_stops_when_it_resumes() {
     let originals = Nodes::start(3);
     originals.nodes[2].signal(Signal::STOP).expect("it runs");
     let mut copies = originals.copy();
-    for node in 0..2 {
-        copies.launch(node).peers = originals.nodes[node].launch.peers;
+    for (node, original) in originals.nodes[..2].iter().enumerate() {
+        copies.launch(node).peers = original.launch.peers;
     }
     copies.start_node(2);
     wait_until_blocked_on(&copies, 2, "another process");

@@ -44,8 +44,8 @@ impl ReplyReader {
                     }
                     // A rejection may belong to a request with `omit_reply`, which is not counted.
                     // A mismatch is harmless, because a rejection ends the stream.
-                    let awaited = (self.inflight)
-                        .fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1));
+                    let awaited =
+                        (self.inflight).try_update(Relaxed, Relaxed, |count| count.checked_sub(1));
                     return Some(awaited.map(|_| reply).map_err(|_| {
                         TransportError::Broken("received a reply without a matching request".into())
                     }));

@@ -35,7 +35,7 @@ const KEY_REUSE_SECONDS_DEFAULT: u32 = 300;
 pub(super) fn render(cx: &Context<'_>, settings: &Settings) -> BTreeMap<&'static str, String> {
     let (sqs, retention) = (&settings.sqs, settings.policy.retention);
     // The operator may have withdrawn the setting since the queue was configured.
-    let encryption = Some(&sqs.encryption).filter(|_| cx.encrypted_volumes);
+    let encryption = cx.encrypted_volumes.then_some(&sqs.encryption);
     let is_managed = encryption.is_some_and(|encryption| encryption.managed);
     let mut all = BTreeMap::from([
         ("DelaySeconds", sqs.delay_s.to_string()),

@@ -79,8 +79,8 @@ impl DbKey {
     /// Encodes up to four numbers in big-endian order, so that the keys sort like the numbers.
     pub(super) fn numbers(numbers: &[u64]) -> Self {
         let mut bytes = [0; 32];
-        for (chunk, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-            chunk.copy_from_slice(&number.to_be_bytes());
+        for (chunk, number) in bytes.as_chunks_mut().0.iter_mut().zip(numbers) {
+            *chunk = number.to_be_bytes();
         }
         Self::Numbers {
             bytes,

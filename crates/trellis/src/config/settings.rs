@@ -163,8 +163,8 @@ impl Settings {
         );
         let beanstalk = self.listen.iter().filter_map(|listener| match listener {
             ListenAddress::Tcp(address) => Some(*address),
-            ListenAddress::Tls(address) => Some(*address).filter(|_| !checks_certificates),
-            ListenAddress::Unix(_) => None,
+            ListenAddress::Tls(address) if !checks_certificates => Some(*address),
+            ListenAddress::Tls(_) | ListenAddress::Unix(_) => None,
         });
         let ports = beanstalk.chain(self.adf.as_ref().map(|adf| adf.address));
         let describe = |address| {

@@ -304,11 +304,11 @@ impl World {
         }
         let node_state = &self.nodes[node];
         let has_valid_log = |node: usize| !self.nodes[node].log_diverged;
-        for source in 0..NODES {
+        for (source, source_state) in self.nodes.iter().enumerate() {
             if !has_valid_log(source) {
                 continue;
             }
-            let suffix = &self.nodes[source].suffix;
+            let suffix = &source_state.suffix;
             if source != node && suffix.is_empty() && has_valid_log(node) {
                 continue;
             }

@@ -49,7 +49,7 @@ pub(super) async fn run_worker<P: Environment>(
     worker: usize,
 ) {
     let mut sessions = JoinSet::new();
-    for session in worker * 1_000_000.. {
+    for session in worker * 1_000_000..usize::MAX {
         let (context, node) = (context.clone(), context.next_node());
         sessions.spawn(async move {
             match consumer {
