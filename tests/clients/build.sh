@@ -30,9 +30,7 @@ build() {
 }
 
 build_python() {
-    python3 -m venv "$cache/python" && "$cache/python/bin/pip" install --quiet --requirement "$here/python/requirements.txt" &&
-        # It asks for Python 3.12, and what is used of it runs with 3.11 as well.
-        "$cache/python/bin/pip" install --quiet --ignore-requires-python --requirement "$here/python/requirements-exporter.txt"
+    python3 -m venv "$cache/python" && "$cache/python/bin/pip" install --quiet --requirement "$here/python/requirements.txt"
 }
 
 build_javascript() {
@@ -56,7 +54,7 @@ build_scripts() {
 }
 
 build scripts "$here"/php/*.php "$here"/php/*/*.php "$here/ruby/worker.rb" "$here/ruby/refusals.rb" "$here/ruby/backburner.rb"
-build python "$here/python/requirements.txt" "$here/python/requirements-exporter.txt"
+build python "$here/python/requirements.txt" .python-version
 build javascript "$here/javascript/package.json"
 build go "$here"/go/*.* "$here"/go/hanging/* "$here"/go/worker/* "$here"/go/refusals/*
 build java "$here/java/pom.xml" "$here"/java/src/main/java/*.java

@@ -34,6 +34,6 @@ until "$program" health --addr "http://127.0.0.1:$((port + 2))" >/dev/null 2>&1;
     [ $tries -lt 100 ] || { cat "$folder/log" >&2; exit 1; }
     sleep 0.2
 done
-# A pull may wait for a minute. With several workers, Hypothesis fails at random in the parser of Python 3.11.
+# A pull may wait for a minute.
 PYTHONDONTWRITEBYTECODE=1 "$tools/bin/schemathesis" --config-file tests/scripts/schemathesis.toml run "http://127.0.0.1:$((port + 3))/v1/openapi.json" \
-    --max-examples "${EXAMPLES:-30}" --seed "${SEED:-1}" --request-timeout 90 --workers 1 --continue-on-failure
+    --max-examples "${EXAMPLES:-30}" --seed "${SEED:-1}" --request-timeout 90 --continue-on-failure

@@ -3,7 +3,7 @@
 #
 #   sh tests/scripts/bench_sqs.sh [OPTION...]    the options of `trellis-bench managed`, such as --only sqs-v1
 #
-# It needs Java 17 and Maven. TRELLIS_BIN and BENCH_BIN replace the binaries that `tests/run bench-sqs` builds.
+# It needs Java 25 and Maven 3.10. TRELLIS_BIN and BENCH_BIN replace the binaries that `tests/run bench-sqs` builds.
 set -eu
 
 cd "$(dirname "$0")/../.."

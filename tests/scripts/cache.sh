@@ -8,6 +8,8 @@ export BUILD_CACHE CARGO_TARGET_DIR
 [ ! -d "${CARGO_HOME:-$HOME/.cargo}/bin" ] || PATH=${CARGO_HOME:-$HOME/.cargo}/bin:$PATH
 # The Rust toolchain, cargo-nextest, actionlint and mdBook that install.sh provides.
 PATH=$BUILD_CACHE/rust/bin:$BUILD_CACHE/actionlint/bin:$BUILD_CACHE/nextest/bin:$BUILD_CACHE/mdbook/bin:$PATH
+# The Python, Node.js, Go, Java and Maven that it provides if those of the system are too old.
+PATH=$BUILD_CACHE/languages/bin:$PATH
 # Debian gives only root the sbin directories. The servers that install.sh unpacks come last.
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin:$BUILD_CACHE/servers/bin
 export PATH

@@ -26,6 +26,8 @@
 #   peers      the servers that `tests/run bench-peers` compares with, where available
 #   managed    the servers that `tests/run bench-managed` uses
 #
+# Python, Node.js and Java come from conda-forge if those of the system are too old. Without micromamba, that fails.
+#
 # It never prompts, and starts or enables no service. It first installs the Debian packages of all groups in one step, as
 # root or through passwordless sudo. Everything else, including servers, goes into the build cache. If nothing is missing,
 # it makes no network request.
@@ -41,13 +43,14 @@ fi
 cd "$(dirname "$0")/../.."
 . tests/scripts/cache.sh
 . tests/scripts/packages.sh
+. tests/scripts/languages.sh
 
 rust_wanted=1.100
 mdbook_wanted=0.5.2
 
 installed() { dpkg-query -W -f='${db:Status-Status}' "$1" 2>/dev/null | grep -qx installed; }
 
-# Prints the packages whose tool is missing. A tool from elsewhere (a Node.js of one's own, say) is as good as Debian's.
+# Prints the packages whose tool is missing. A tool from elsewhere (a PHP of one's own, say) is as good as Debian's.
 missing_tools() {
     for pair in "$@"; do
         has "${pair%%=*}" || echo "${pair#*=}"
@@ -61,11 +64,6 @@ missing_if_available() {
     if grep -qx ID=debian /etc/os-release || apt-cache show "$1" 2>/dev/null | grep -q '^Package:'; then
         echo "$1"
     fi
-}
-
-missing_python() {
-    missing_tools python3=python3
-    python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
 }
 
 # missing_go_for PROGRAM: without micromamba, a missing program is compiled with Go.
@@ -114,7 +112,7 @@ missing_packages() {
         faults) missing_tools ip=iproute2 iptables=iptables faketime=faketime mkfs.ext4=e2fsprogs unshare=util-linux ;;
         soak) missing_tools qemu-x86_64=qemu-user ;;
         clients)
-            missing_tools php=php-cli ruby=ruby go=golang-go javac=default-jdk-headless mvn=maven jq=jq
+            missing_tools php=php-cli ruby=ruby go=golang-go mvn=maven jq=jq
             for package in php-pda-pheanstalk php-symfony-beanstalkd-messenger ruby-beaneater; do installed $package || echo $package; done
             missing_if_available php-laravel-framework
             # Ubuntu's package only points to a snap, so another browser is as good (CHROMIUM says where it is).
@@ -124,13 +122,12 @@ missing_packages() {
             missing_tools supervisord=supervisor
             installed debian-archive-keyring || echo debian-archive-keyring
             ;;
-        sqs) missing_python; missing_tools ip=iproute2 unshare=util-linux ;;
+        sqs) missing_tools ip=iproute2 unshare=util-linux ;;
         sqs-tools)
-            missing_tools node=nodejs npm=npm javac=default-jdk-headless mvn=maven
+            missing_tools mvn=maven
             installed python3-boto3 || echo python3-boto3
             missing_if_available awscli
             ;;
-        dashboard) missing_tools node=nodejs npm=npm ;;
         php)
             missing_tools php=php-cli phpunit=phpunit
             php --ri curl >/dev/null 2>&1 || echo php-curl
@@ -141,10 +138,8 @@ missing_packages() {
             ;;
         package) missing_tools dpkg-shlibdeps=dpkg-dev; has_helm || missing_go_for helm ;;
         scripts) missing_tools shellcheck=shellcheck; missing_go_for actionlint ;;
-        docs) missing_tools python3=python3 ;;
-        python) missing_python ;;
-        memory) missing_tools python3=python3 ip=iproute2 unshare=util-linux ;;
-        tolerance) missing_tools python3=python3 ip=iproute2 iptables=iptables openssl=openssl unshare=util-linux ;;
+        memory) missing_tools ip=iproute2 unshare=util-linux ;;
+        tolerance) missing_tools ip=iproute2 iptables=iptables openssl=openssl unshare=util-linux ;;
     esac
 }
 
@@ -155,18 +150,20 @@ install_into_cache() {
         dev) install_maven ;;
         nextest) install_nextest ;;
         test) unpack beanstalkd beanstalkd; unpack haproxy haproxy ;;
-        clients) unpack nginx nginx-light; sh tests/clients/build.sh ;;
+        clients) unpack nginx nginx-light; install_go; install_java; sh tests/clients/build.sh ;;
         frameworks) install_frameworks ;;
         faults) unpack promtool prometheus ;;
         sqs) unpack haproxy haproxy; install_venv sqs tests/sqs/requirements.txt; install_query_model ;;
-        dashboard) install_dashboard ;;
+        sqs-tools) install_node; install_java ;;
+        dashboard) install_node; install_dashboard ;;
         php) install_php_linters ;;
         deploy) unpack promtool prometheus; unpack haproxy haproxy; install_helm ;;
         package) install_helm ;;
-        docs) install_mdbook ;;
+        docs) install_python; install_mdbook ;;
         scripts) install_actionlint ;;
         # The schemas of Kubernetes' objects are a Python package.
         python) install_venv deploy deploy/tests/requirements.txt ;;
+        memory | tolerance) install_python ;;
         peers) install_peers ;;
         managed) unpack beanstalkd beanstalkd; unpack nginx nginx-light; install_nats ;;
     esac
@@ -316,16 +313,17 @@ install_helm() {
     mkdir -p "$BUILD_CACHE/deploy/bin"
     conda_install "$BUILD_CACHE/deploy/helm" "kubernetes-helm=$version" &&
         ln -s ../helm/bin/helm "$BUILD_CACHE/deploy/bin/helm" && return 0
-    has go || apt_install golang-go ca-certificates
+    install_go
     say "install: go install helm $version"
-    { go=$(go_of_modules) && GOTOOLCHAIN=auto GOBIN=$BUILD_CACHE/deploy/bin "$go" install "helm.sh/helm/v4/cmd/helm@v$version" >&2; } ||
+    GOBIN=$BUILD_CACHE/deploy/bin go install "helm.sh/helm/v4/cmd/helm@v$version" >&2 ||
         die "missing: Helm, which nobody here has; install it (helm.sh) and run again"
 }
 
 # install_venv NAME REQUIREMENTS creates a Python environment in the build cache, unless it is up to date.
 install_venv() {
+    install_python
     place=$BUILD_CACHE/$1
-    cmp -s "$2" "$place/requirements.txt" && "$place/bin/python" -c '' 2>/dev/null && return 0
+    cmp -s "$2" "$place/requirements.txt" && is_current_python "$place/bin/python" && return 0
     say "install: pip install --requirement $2"
     rm -rf "$place"
     python3 -m venv "$place" && "$place/bin/pip" install --quiet --disable-pip-version-check --requirement "$2" >&2 ||
@@ -351,10 +349,9 @@ install_actionlint() {
     place=$BUILD_CACHE/actionlint
     has actionlint && return 0
     conda_install "$place" "actionlint=$version" && return 0
-    has go || apt_install golang-go ca-certificates
+    install_go
     say "install: go install actionlint $version"
-    { go=$(go_of_modules) && GOTOOLCHAIN=auto GOBIN=$place/bin "$go" install "github.com/rhysd/actionlint/cmd/actionlint@v$version" >&2; } ||
-        die "cannot install actionlint $version"
+    GOBIN=$place/bin go install "github.com/rhysd/actionlint/cmd/actionlint@v$version" >&2 || die "cannot install actionlint $version"
 }
 
 # None is required: the benchmark names in one line what it does not find.
@@ -369,30 +366,12 @@ install_peers() {
 
 # Debian's server can't sync before it acknowledges, so it comes as a Go module.
 install_nats() {
-    nats=v2.15.3
+    nats=v2.15.4
     if ! "$BUILD_CACHE/peers/nats-server" --version 2>/dev/null | grep -qx "nats-server: $nats"; then
-        has go || (apt_install golang-go ca-certificates) || true
         say "install: go install nats-server $nats"
-        { go=$(go_of_modules) && GOTOOLCHAIN=auto GOBIN=$BUILD_CACHE/peers "$go" install \
-            "github.com/nats-io/nats-server/v2@$nats" >&2; } || say "install: going on without NATS"
+        (install_go && GOBIN=$BUILD_CACHE/peers go install "github.com/nats-io/nats-server/v2@$nats" >&2) ||
+            say "install: going on without NATS"
     fi
-}
-
-# Prints a Go that fetches the toolchain which a module asks for. Before 1.21 it did not, but the toolchain is a module
-# too; what is to be run in it has to be made so, as newer ones do.
-go_of_modules() {
-    wanted=go1.26.0
-    found=$(go env GOVERSION) || return 1
-    if is_at_least go1.21 "$found"; then
-        echo go
-        return 0
-    fi
-    say "install: go mod download $wanted"
-    toolchain=golang.org/toolchain@v0.0.1-$wanted.$(go env GOOS)-$(go env GOARCH)
-    dir=$(go mod download -json "$toolchain" | sed -n 's/.*"Dir": "\(.*\)".*/\1/p')
-    [ -n "$dir" ] || return 1
-    find "$dir/bin" "$dir/pkg/tool" -type f -exec chmod a+x {} +
-    echo "$dir/bin/go"
 }
 
 [ $# -gt 0 ] || set -- build

@@ -1,6 +1,5 @@
 """Commands, waits, network namespaces and CPU starvation."""
 
-import ctypes
 import os
 import subprocess
 import time
@@ -39,9 +38,10 @@ def network_of(name: str) -> Iterator[None]:
     """Moves this thread into a network namespace. The sockets and processes that it creates stay there."""
 
     def enter(descriptor: int) -> None:
-        # `os.setns` needs Python 3.12.
-        if ctypes.CDLL(None, use_errno=True).setns(descriptor, 0) != 0:
-            raise Inconclusive(f"setns: {os.strerror(ctypes.get_errno())}")
+        try:
+            os.setns(descriptor)
+        except OSError as error:
+            raise Inconclusive(f"setns: {error.strerror}") from error
 
     with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{name}") as target:
         enter(target.fileno())

@@ -35,7 +35,7 @@ def start_pod(
     """Runs Python with these arguments. The script and the files in `modules` are in /scripts. `spec` has further fields of the pod."""
     release.create("ConfigMap", name, data={script.name: script.read_text(), **(modules or {})})
     container = {
-        "image": os.environ.get("CLIENT_IMAGE", "docker.io/library/python:3.13-alpine"),
+        "image": os.environ.get("CLIENT_IMAGE", "docker.io/library/python:3.15-alpine"),
         "command": ["python3", "-u", *arguments],
         "env": [{"name": "LOAD_TUBE", "value": tube}],
         "volumeMounts": [{"name": "scripts", "mountPath": "/scripts"}],

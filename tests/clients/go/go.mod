@@ -1,5 +1,5 @@
 module clients
 
-go 1.19
+go 1.27.0
 
 require github.com/beanstalkd/go-beanstalk v0.2.0
