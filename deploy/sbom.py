@@ -9,7 +9,7 @@ import re
 import subprocess
 import uuid
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import quote
 
@@ -86,7 +86,7 @@ def document() -> dict[str, object]:
         "SPDXID": "SPDXRef-DOCUMENT",
         "name": f"trellis-{server.version}",
         "documentNamespace": uuid.uuid4().urn,
-        "creationInfo": {"created": f"{datetime.now(timezone.utc):%Y-%m-%dT%H:%M:%SZ}", "creators": ["Tool: deploy/sbom.py"]},
+        "creationInfo": {"created": f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}", "creators": ["Tool: deploy/sbom.py"]},
         # The server has no package URL, because it is not the crate of that name on crates.io.
         "packages": [server.describe(), *(part.describe() | {"externalRefs": [part.reference()]} for part in parts)],
         "relationships": [

@@ -13,7 +13,6 @@ cp -R crates/http/dashboard "$place/crates/http/"
 cp -R tests/dashboard "$place/tests/"
 # The client programs have no such tools of their own.
 cp tests/clients/javascript/refusals.js "$place/tests/dashboard/"
-cp tests/dashboard/eslint.config.mjs "$place/"
 cd "$place"
 node_modules/.bin/tsc --project tests/dashboard
-node_modules/.bin/eslint --max-warnings 0 crates tests
+node_modules/.bin/eslint --config tests/dashboard/eslint.config.mjs --max-warnings 0 crates tests

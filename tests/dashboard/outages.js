@@ -91,7 +91,7 @@ browserTest('a bulk action continues after a failover, and moves each counted jo
   await button(page, 'Move 10,100 jobs').click();
   const report = page.getByRole('heading', { name: /^Moved/ });
   // The serving node either waits for the new leader, or reports an error.
-  for (const next = button(page, 'Continue'); !(await report.isVisible()); ) {
+  for (const next = button(page, 'Continue'); !(await report.isVisible());) {
     await report.or(next).waitFor({ timeout: 40_000 });
     if (await next.isVisible()) await next.click();
   }

@@ -6,21 +6,19 @@ import struct
 import time
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 HOST = "127.0.0.1"
 TIMEOUT_S = 90
 # A busy machine causes these, and they say nothing about memory.
 TRANSIENT = {"not_serving", "no_majority", "outcome_unknown"}
 
-T = TypeVar("T")
-
 
 class Failure(Exception):
     pass
 
 
-def chunks(items: Iterable[T], size: int) -> Iterator[list[T]]:
+def chunks[T](items: Iterable[T], size: int) -> Iterator[list[T]]:
     rest = iter(items)
     while chunk := list(islice(rest, size)):
         yield chunk

@@ -171,7 +171,7 @@ class Cluster:
             for node in self.nodes:
                 node.sample()
 
-    def add_shard(self, other: "Cluster") -> None:
+    def add_shard(self, other: Cluster) -> None:
         for arguments in (["group", "add", f"{HOST}:{other.leader.port + 1}"], ["tubes", "place", REMOTE_TUBE, "--group=1"]):
             result = subprocess.run([self.binary, *arguments, f"--addr={HOST}:{self.leader.admin}"], capture_output=True, text=True)
             if result.returncode != 0:

@@ -3,7 +3,6 @@
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 import faults
 import loads
@@ -19,8 +18,6 @@ STATES: list[tuple[int, Backlog, list[float]]] = [
     *((256, backlog, sizes) for backlog in BACKLOGS for sizes in ([NEARLY_FULL, FULL], [0.5, 0.75, 0.9], [0.02])),
     *((limit, state.keys, sizes) for limit in (512, 1024) for sizes in ([0.9], [0.6], [0.02])),
 ]
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -69,7 +66,7 @@ CASES = {
 NAMED = {name: draw for draws in CASES.values() for name, draw in draws.items()}
 
 
-def sample(name: str, choices: Sequence[T], seed: int) -> T:
+def sample[T](name: str, choices: Sequence[T], seed: int) -> T:
     """Samples without replacement across seeds, so that consecutive seeds use every choice before they repeat one."""
     cycle, position = divmod(seed - len(FIXED) - 1, len(choices))
     return random.Random(f"{name} {cycle}").sample(choices, len(choices))[position]

@@ -65,7 +65,7 @@ class Trial:
             node.reset_peaks()
         try:
             yield
-        except (Failure, OSError):
+        except Failure, OSError:
             # Connections break before the kernel has finished a kill.
             time.sleep(1)
             raise

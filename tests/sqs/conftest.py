@@ -46,7 +46,7 @@ def absent(sqs: Client) -> Queue:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Function) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Function) -> Generator[None]:
     """test_model.py counts markers, so each must be backed by a response."""
     claims = [(kind, action) for kind in ("succeeds", "fails", "unsupported") for mark in item.iter_markers(kind) for action in mark.args]
     if not claims:

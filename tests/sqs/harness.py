@@ -10,7 +10,7 @@ import urllib.request
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import boto3
 from botocore.config import Config
@@ -23,14 +23,13 @@ PROTOCOL = os.environ.get("SQS_PROTOCOL", "json")
 
 # boto3 generates its client classes at run time.
 Client = Any
-T = TypeVar("T")
 
 # Below the ephemeral range, so that no outgoing connection takes the port of a stopped node.
 _ports = itertools.count(20_000)
 _key_numbers = itertools.count(1)
 
 
-def wait_for(what: str, predicate: Callable[[], T | None], timeout: float = 30) -> T:
+def wait_for[T](what: str, predicate: Callable[[], T | None], timeout: float = 30) -> T:
     """Returns the first true result of `predicate`."""
     deadline = time.monotonic() + timeout
     while not (result := predicate()):
@@ -126,7 +125,7 @@ class Cluster:
         self._haproxy: subprocess.Popen[bytes] | None = None
         self._session = boto3.Session(region_name=REGION)
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         self.directory.mkdir(parents=True, exist_ok=True)
         self.admin_token = ""
         create = ("token", "create", "--rights=admin", f"--file={self.access_file}", "--json")

@@ -80,7 +80,7 @@ class Queue:
         self.arn = f"arn:aws:sqs:{REGION}:{ACCOUNT}:{name}"
 
     @classmethod
-    def create(cls, sqs: Client, name: str, **attributes: object) -> "Queue":
+    def create(cls, sqs: Client, name: str, **attributes: object) -> Queue:
         if name.endswith(".fifo"):
             attributes["FifoQueue"] = "true"
         sqs.create_queue(QueueName=name, Attributes={key: str(value) for key, value in attributes.items()})

@@ -34,7 +34,7 @@ class Beanstalk:
         assert self.command(f"watch {tube}") == "WATCHING 2"
         assert self.command("ignore default") == "WATCHING 1"
 
-    def __enter__(self) -> "Beanstalk":
+    def __enter__(self) -> Beanstalk:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -134,7 +134,7 @@ def test_the_signature_must_cover_the_action(cluster):
 
 @pytest.mark.parametrize(("minutes", "error"), [(-16, "SignatureDoesNotMatch"), (-14, None), (14, None), (16, "SignatureDoesNotMatch")])
 def test_the_clocks_may_differ_by_15_minutes(sqs, minutes, error):
-    skewed = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(minutes=minutes)
+    skewed = datetime.datetime.now(datetime.UTC) + datetime.timedelta(minutes=minutes)
     with mock.patch("botocore.auth.get_current_datetime", return_value=skewed):
         assert error_of(sqs.list_queues) == error
 

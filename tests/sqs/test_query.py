@@ -74,7 +74,7 @@ def test_a_presigned_url_allows_only_its_own_request(cluster: Cluster, queue: Qu
 
 @pytest.mark.parametrize(("expires", "code"), [(3500, "SignatureDoesNotMatch"), (3700, None), (8 * 86_400, "IncompleteSignature")])
 def test_a_presigned_url_expires(cluster: Cluster, expires: int, code: str | None) -> None:
-    an_hour_ago = datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(hours=1)
+    an_hour_ago = datetime.datetime.now(datetime.UTC) - datetime.timedelta(hours=1)
     with mock.patch("botocore.auth.get_current_datetime", return_value=an_hour_ago):
         url = presign(cluster.key, f"{cluster.endpoint}/?{encode('ListQueues')}", expires)
     assert text(send_http("GET", url, {}), "Code") == code

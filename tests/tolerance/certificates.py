@@ -41,7 +41,7 @@ class Identity:
         for file in ("tls.key", "tls.crt"):
             Path(file).replace(self.directory / file)
 
-    def _connect_as(self, client: "Identity") -> ssl.SSLSocket:
+    def _connect_as(self, client: Identity) -> ssl.SSLSocket:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.set_alpn_protocols(["h2"])
@@ -55,7 +55,7 @@ class Identity:
         with self._connect_as(self) as connection:
             return connection.getpeercert(binary_form=True) == ssl.PEM_cert_to_DER_cert((self.directory / "tls.crt").read_text())
 
-    def refuses(self, client: "Identity") -> bool:
+    def refuses(self, client: Identity) -> bool:
         try:
             with self._connect_as(client) as connection:
                 # In TLS 1.3, the refusal arrives after the client has finished its handshake.

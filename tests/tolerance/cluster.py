@@ -46,7 +46,7 @@ class Node:
         with network_of(self.name):
             run(command)
 
-    def configure(self, members: Sequence["Node"]) -> None:
+    def configure(self, members: Sequence[Node]) -> None:
         settings = {
             "name": self.name,
             "data_dir": str(self.volume.resolve() / "data"),

@@ -18,7 +18,7 @@ export function exact(json, depth) {
     open += opens(found[0]);
     if (found[0] !== ':' || (before !== '"body"' && before !== '"arguments"') || open !== depth) continue;
     const begin = tokens.lastIndex;
-    for (let inside = 0, part; (part = tokens.exec(json)); ) {
+    for (let inside = 0, part; (part = tokens.exec(json));) {
       inside += opens(part[0]);
       if (inside === 0) break;
     }

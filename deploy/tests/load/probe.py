@@ -54,7 +54,7 @@ def request(host: str, path: str, body: str | None = None, token: str = "", ca: 
     try:
         connection.request("POST" if body else "GET", path, body, {"Authorization": f"Bearer {token}"} if token else {})
         return connection.getresponse().status
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0
 
 

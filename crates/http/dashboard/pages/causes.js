@@ -23,7 +23,7 @@ const CAUSES_SHOWN = matchMedia('(max-width: 700px)').matches ? 2 : 5;
 /**
  * @param {object} props
  * @param {string} props.name
- * @param {keyof VERBS} props.state
+ * @param {keyof typeof VERBS} props.state
  * @param {number} [props.total] The number of messages. Causes are not reloaded until it or `failedAt` changes.
  * @param {string} [props.failedAt] The time of the queue's latest failure.
  * @param {(verb: string, filter: Record<string, string>) => void} props.act

@@ -38,7 +38,7 @@ export async function readContents(name, signal) {
  * @param {number} [version]
  */
 export async function deleteQueue(write, name, selection, version) {
-  for (let rest = selection; ; ) {
+  for (let rest = selection; ;) {
     try {
       return await write('DELETE', at`/queues/${name}?selection=${rest}`, { version });
     } catch (error) {

@@ -22,7 +22,7 @@ const TUBE_SETTINGS = { max_retries: null, retry_delay_s: 0, history_s: DAY_S, f
  * Creates a queue, or converts the plain tube of that name.
  * @param {import('../action.js').Write} write
  * @param {string} name
- * @param {keyof POLICIES} policy
+ * @param {keyof typeof POLICIES} policy
  * @returns {Promise<import('../types.js').Queue>}
  */
 export function createQueue(write, name, policy) {
@@ -41,7 +41,7 @@ export function CreateMissingQueue({ name, created }) {
 }
 
 export function NewQueue() {
-  const [{ name, policy }, field] = useFields({ name: '', policy: /** @type {keyof POLICIES} */ ('tube') });
+  const [{ name, policy }, field] = useFields({ name: '', policy: /** @type {keyof typeof POLICIES} */ ('tube') });
   const action = useAction({
     submit: async ({ write }) => {
       const queue = await createQueue(write, name, policy);

@@ -19,7 +19,7 @@ const MATCHES = 50;
  * @returns {AsyncGenerator<import('../types.js').Message>}
  */
 export async function* readAll(path, query, signal) {
-  for (const params = new URLSearchParams(query); ; ) {
+  for (const params = new URLSearchParams(query); ;) {
     const page = await get(`${path}?${params}`, { signal, bodies: 3 });
     yield* page.messages;
     if (!page.next) return;
@@ -70,7 +70,7 @@ export async function listQueues(state, signal) {
   const names = [];
   /** @type {Set<number>} */
   const silent = new Set();
-  for (let cursor = ''; cursor !== undefined; ) {
+  for (let cursor = ''; cursor !== undefined;) {
     const page = await get(`/queues?${new URLSearchParams({ cursor })}`, { signal });
     for (const queue of /** @type {import('../types.js').Summary[]} */ (page.queues)) {
       const size = queue.ready + queue.delayed + queue.in_flight + queue.buried;

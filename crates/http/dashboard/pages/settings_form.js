@@ -28,7 +28,7 @@ export function SettingsPage({ queue }) {
 
 /** @param {{name: string}} props */
 export function Plain({ name }) {
-  /** @type {(policy: keyof POLICIES) => (attempt: import('../action.js').Attempt) => Promise<object>} */
+  /** @type {(policy: keyof typeof POLICIES) => (attempt: import('../action.js').Attempt) => Promise<object>} */
   const convert =
     (policy) =>
     async ({ write }) => ({ notice: `Converted ${(await createQueue(write, name, policy)).name} to a queue` });
