@@ -150,11 +150,11 @@ install_into_cache() {
         dev) install_maven ;;
         nextest) install_nextest ;;
         test) unpack beanstalkd beanstalkd; unpack haproxy haproxy ;;
-        clients) unpack nginx nginx-light; install_go; install_java; sh tests/clients/build.sh ;;
+        clients) unpack nginx nginx-light; install_go; install_java; upgrade_maven; sh tests/clients/build.sh ;;
         frameworks) install_frameworks ;;
         faults) unpack promtool prometheus ;;
         sqs) unpack haproxy haproxy; install_venv sqs tests/sqs/requirements.txt; install_query_model ;;
-        sqs-tools) install_node; install_java ;;
+        sqs-tools) install_node; install_java; upgrade_maven ;;
         dashboard) install_node; install_dashboard ;;
         php) install_php_linters ;;
         deploy) unpack promtool prometheus; unpack haproxy haproxy; install_helm ;;

@@ -38,15 +38,21 @@ install_node() {
     install_from_conda Node.js nodejs $wanted node npm
 }
 
-# Any Maven can download a newer one.
 install_java() {
     wanted=25
-    is_at_least "javac $wanted" "$(javac --version 2>/dev/null)" || install_from_conda Java openjdk $wanted java javac
+    is_at_least "javac $wanted" "$(javac --version 2>/dev/null)" && return 0
+    install_from_conda Java openjdk $wanted java javac
+    # Maven uses this Java from now on, and must still trust the system's CAs, such as that of a mirror.
+    [ ! -e /etc/ssl/certs/java/cacerts ] || ln -sf /etc/ssl/certs/java/cacerts "$languages/openjdk/lib/jvm/lib/security/"
+}
+
+# Any Maven can download a newer one.
+upgrade_maven() {
     wanted=3.10
     release=$wanted.3
     is_at_least $wanted "$(mvn --batch-mode --version 2>/dev/null | sed -n 's/.*Apache Maven \([0-9.]*\).*/\1/p')" && return 0
     say "install: Maven $release into $languages"
-    quietly mvn --batch-mode org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy \
+    quietly mvn --batch-mode org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy \
         "-Dartifact=org.apache.maven:apache-maven:$release:tar.gz:bin" "-DoutputDirectory=$languages" &&
         tar --extract --file "$languages/apache-maven-$release-bin.tar.gz" --directory "$languages" || die "cannot install Maven $release"
     link_programs "$languages/apache-maven-$release/bin" mvn
