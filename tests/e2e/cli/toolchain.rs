@@ -96,7 +96,7 @@ fn a_non_root_user_gets_one_message_with_all_missing_packages() {
     let errors = install_on_bare_system(1000, "exit 1");
     assert_eq!(errors.lines().count(), 1, "{errors}");
     let packages: Vec<_> = errors.split_whitespace().collect();
-    for package in ["g++", "curl", "php-cli", "nodejs", "faketime"] {
+    for package in ["g++", "curl", "php-cli", "ruby", "faketime"] {
         assert!(packages.contains(&package), "{package}: {errors}");
     }
     for server in ["beanstalkd", "haproxy", "nginx-light"] {
