@@ -9,7 +9,7 @@ from pathlib import Path
 
 import yaml
 
-from k8s.manual import operations_page, team_values
+from k8s.manual import kubernetes_pages, team_values
 from rendering import CHART, DEPLOY, PRODUCTION, Json, RefusedError, render
 
 SECURED: Json = {"api": {"enabled": True}, "accessSecret": "access", "tls": {"secret": "tls", "clients": True}}
@@ -373,7 +373,7 @@ class Platform(unittest.TestCase):
         self.assertNotIn("put 0", str(render({"groups": ["trellis-b"]})["Pod/trellis-test"]))
 
     def test_the_manual_pauses_syncing_before_it_deletes_the_statefulset_or_recovers(self) -> None:
-        pages = [operations_page(name) for name in ("kubernetes.md", "kubernetes-recovery.md")]
+        pages = kubernetes_pages()
         blocks = [re.split(r"kubectl delete statefulset \w|recovery\.pod=\w", section) for page in pages for section in page.split("\n## ")]
         introductions = [parts[0] for parts in blocks if len(parts) > 1]
         self.assertEqual(len(introductions), 3)

@@ -19,7 +19,7 @@ fullnameOverride: ""
 # the chart derives from other values. A change causes a rolling restart.
 config: {}
 
-# Each node's volume. Only the size can be changed later (docs/operations/kubernetes.md, "Larger volumes").
+# Each node's volume. Only the size can be changed later (docs/operations/kubernetes-operations.md, "Larger volumes").
 storage:
   size: 10Gi
   # Defaults to the cluster's default class. Use network block storage, which outlasts a machine, and no network file system.
@@ -50,7 +50,7 @@ clusterDomain: cluster.local
 proxy:
   enabled: false
   # No upgrade restarts a proxy. A new image and new values, including those below, apply only to proxies that are created after
-  # this number has changed (docs/operations/kubernetes.md, "Renew the proxies").
+  # this number has changed (docs/operations/kubernetes-operations.md, "Renew the proxies").
   revision: 1
   # The number of clients on one machine. Further ones are disconnected at once.
   maxConnections: 2000
@@ -143,7 +143,7 @@ spread:
 topologySpreadConstraints: []
 
 # The longest time that a stopping pod waits for the other nodes to have a majority, and for workers to finish their jobs.
-# The timeout of Flux or `helm --wait` must cover the drains of all pods (docs/operations/kubernetes.md, "Upgrade").
+# The timeout of Flux or `helm --wait` must cover the drains of all pods (docs/operations/kubernetes-operations.md, "Upgrade").
 drainSeconds: 240
 
 # Only pods with this ordinal or higher get a new image or new settings: 2 makes one of three pods a canary.
@@ -192,7 +192,7 @@ recovery:
   # Passes --force to `trellis recover`. Set it only after a refusal that names this flag.
   force: false
 
-# Other releases in this namespace that form one sharded queue with this one (docs/operations/kubernetes.md, "Several shards").
+# Other releases in this namespace that form one sharded queue with this one (docs/operations/kubernetes-operations.md, "Several shards").
 groups: []
 
 monitoring:

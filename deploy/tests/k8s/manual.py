@@ -10,6 +10,10 @@ def operations_page(name: str) -> str:
     return (DEPLOY.parent / "docs/operations" / name).read_text()
 
 
+def kubernetes_pages() -> list[str]:
+    return [page.read_text() for page in sorted((DEPLOY.parent / "docs/operations").glob("kubernetes*.md"))]
+
+
 def code_block(page: str, marker: str) -> str:
     """Returns the first code block that contains the marker, from a page in docs/operations."""
     text = operations_page(page)
@@ -20,7 +24,7 @@ def code_block(page: str, marker: str) -> str:
 
 def procedure(name: str) -> str:
     """Returns the code block that a Kubernetes page marks with this name."""
-    text = "".join(map(operations_page, ("kubernetes.md", "kubernetes-recovery.md", "kubernetes-security.md")))
+    text = "".join(kubernetes_pages())
     blocks: list[str] = re.findall(rf"^<!-- procedure: {name} -->\n```sh\n(.*?)^```", text, re.M | re.S)
     expect(len(blocks) == 1, f"the manual has {len(blocks)} procedures named {name}")
     return blocks[0]
