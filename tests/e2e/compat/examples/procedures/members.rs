@@ -1,4 +1,5 @@
-//! Replacing, removing and cloning nodes: `maintenance.md` and `replaced-cluster.md`.
+//! Replacing, removing and cloning nodes: `dead-node.md`, `maintenance.md` and
+//! `replaced-cluster.md`.
 
 use super::{
     jobs::Jobs,
@@ -15,9 +16,10 @@ fn a_node_is_replaced_and_removed() {
         jobs.put_each_state(&third, "mail");
         third.lose_disk();
         jobs.put_each_state(&first, "mail");
-        third.start();
         let replace = Procedure::read("replace-a-dead-node");
-        third.run(&replace.command("trellis health"));
+        for step in ["install -d", "systemctl start", "trellis health"] {
+            third.run(&replace.command(step));
+        }
         let row = "grep -E '^trellis-2 .* true +(true|false) +true'";
         third.repeat(&format!("{} | {row}", replace.command("member list")));
         third.wait_for_voters(3);
