@@ -61,7 +61,7 @@ fn readme(shell: &Shell) {
 
     page.run(shell, "queues set emails");
     let settings = &shell.queue("emails")["settings"];
-    assert_eq!(settings["dead_letter_queue"], "failed");
+    assert_eq!(settings["dead_letter_queue"], "dead-letters");
     page.next("helm install"); // `tests/run k8s` runs this block.
     page.finish();
 }
@@ -71,7 +71,7 @@ fn queue_guide(shell: &Shell, receiver: &Receiver) {
     page.run(shell, "queues pull emails");
     page.run(shell, "queues fail emails");
     page.run(shell, "queues dead-letters emails");
-    page.run(shell, "queues redrive failed");
+    page.run(shell, "queues redrive dead-letters");
     page.run(shell, "/settle");
 
     let project = page.next("[[queues.consumers]]");

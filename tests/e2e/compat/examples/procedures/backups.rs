@@ -164,17 +164,17 @@ mod nightly {
             || {
                 let [first, second] = two_shards();
                 first.run(
-            "trellis queues create ledger --dead-letter-queue failed --create-dead-letter-queue",
+            "trellis queues create ledger --dead-letter-queue dead-letters --create-dead-letter-queue",
         );
                 let mut jobs = Jobs::default();
                 jobs.put(&first, "ledger", State::Ready, "entry");
-                jobs.put_each_state(&first, "failed");
+                jobs.put_each_state(&first, "dead-letters");
                 jobs.put_each_state(&first, "other");
                 for machine in [&first, &second] {
                     machine.run("trellis backup save jobs.trellis --own-group");
                 }
                 first.run(
-                    "trellis queues delete ledger --yes && trellis queues delete failed --yes",
+                    "trellis queues delete ledger --yes && trellis queues delete dead-letters --yes",
                 );
 
                 let restore = Procedure::read("restore-one-queue");
@@ -182,7 +182,7 @@ mod nightly {
                 first.run(restore.script());
                 first.run(restore.script());
                 let queue = first.run("curl -s 127.0.0.1:11303/v1/queues/ledger");
-                assert_contains(&queue, r#""dead_letter_queue":"failed""#);
+                assert_contains(&queue, r#""dead_letter_queue":"dead-letters""#);
                 jobs.take_once(&second);
             },
         );

@@ -199,7 +199,7 @@ fn follow_recipe(shell: &Shell) {
 
     let _worker = shell.spawn("unlimited", "php artisan queue:work --tries=0");
     shell.run("trellis queues set emails --dead-letter-queue failed --create-dead-letter-queue");
-    assert_dead_letter(shell, PRODUCER);
+    assert_dead_letter(shell, PRODUCER, "failed");
 }
 
 /// Makes `code` the body of the `boot` method of the application's own provider.

@@ -147,7 +147,7 @@ fn link_program(shell: &Shell, name: &str, path: &str) {
 fn run_worker(shell: &Shell, cluster: &Process, mut page: Page, expected: &str, producer: &str) {
     let worker = run_through_crashes(shell, &mut page, expected, producer);
     page.finish();
-    assert_dead_letter(shell, producer);
+    assert_dead_letter(shell, producer, "dead-letters");
     drop(worker);
     assert_environment_is_used(shell, expected, producer);
     let _worker = shell.spawn("last-worker", expected);
@@ -229,12 +229,12 @@ fn crash(shell: &Shell, node: usize, meanwhile: impl FnOnce()) {
     wait_until("the node to restart", || shell.try_run(&restarted));
 }
 
-fn assert_dead_letter(shell: &Shell, producer: &str) {
+fn assert_dead_letter(shell: &Shell, producer: &str, dead_letter_queue: &str) {
     shell.run("trellis queues set emails --max-retries 1 --retry-delay 0");
     shell.run(&format!("{producer} nobody"));
     wait_until("a dead letter", || {
-        let failed = shell.queue("failed");
-        (failed["ready"] == 1).then_some(()).ok_or(failed)
+        let queue = shell.queue(dead_letter_queue);
+        (queue["ready"] == 1).then_some(()).ok_or(queue)
     });
     wait_until("the reported error", || {
         let failure = shell.queue("emails")["last_failure"].to_string();

@@ -19,7 +19,7 @@ fn follow_recipe(shell: &Shell) {
     let worker = run_through_crashes(shell, &mut page, "consume", PRODUCER);
     shell.run(&page.next("queues set"));
     page.finish();
-    assert_dead_letter(shell, PRODUCER);
+    assert_dead_letter(shell, PRODUCER, "failed");
     drop(worker);
     assert_retries_survive_deduplication(shell);
 }
