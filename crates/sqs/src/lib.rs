@@ -1,6 +1,6 @@
 //! Layer 8: the JSON and Query protocols of Amazon SQS, on top of the service layer. It has no
 //! sockets: `trellis_http` passes it the requests of the API port. See docs/guides/sqs.md and
-//! docs/internals/adr/0020.
+//! ADR 0020.
 
 mod action;
 mod context;

@@ -1,5 +1,5 @@
 //! Adapts the concurrency of one webhook consumer on one node to what its receiver can handle
-//! (docs/internals/adr/0017).
+//! (ADR 0017).
 //!
 //! There is no limit until the receiver refuses a request for overload. As in TCP's congestion
 //! control, the limit then halves at most once per round trip, and grows slowly while requests

@@ -202,7 +202,7 @@ impl Forwarding<'_> {
             Ok(incoming) => incoming,
             Err(error) => {
                 // A settlement or a lease may have been lost between the groups
-                // (docs/internals/adr/0015).
+                // (ADR 0015).
                 let is_lost = self.kind == RequestKind::Settle
                     || (self.kind == RequestKind::Pull && error == ForwardError::OutcomeUnknown);
                 if let Some(queue) = queue.filter(|_| is_lost) {

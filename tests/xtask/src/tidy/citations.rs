@@ -1,10 +1,13 @@
-//! Checks that citations of `docs/internals/design.md` and `docs/internals/beanstalkd-protocol.md`
-//! refer to numbers that exist there. Examples are `design 5.2`, `P4`, `protocol 5.3` and
-//! `edges 2, 7-9`.
+//! Checks that citations of `docs/internals/design.md`, `docs/internals/beanstalkd-protocol.md` and
+//! the decision records refer to numbers that exist. Examples are `design 5.2`, `P4`,
+//! `protocol 5.3`, `edges 2, 7-9` and `ADR 0007`.
 
 use std::collections::BTreeSet;
 
 use super::{Finding, SourceFile, Tree};
+
+/// The directory of the decision records. Each file's name starts with its number.
+const RECORDS_DIR: &str = "docs/internals/adr/";
 
 /// The words that start a citation, each with the kind of the numbers that follow it.
 const CITATION_PREFIXES: &[(&str, CitationKind)] = &[
@@ -12,6 +15,8 @@ const CITATION_PREFIXES: &[(&str, CitationKind)] = &[
     ("protocol", CitationKind::Protocol),
     ("edge", CitationKind::Edge),
     ("edges", CitationKind::Edge),
+    ("adr", CitationKind::Record),
+    ("adrs", CitationKind::Record),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,6 +25,7 @@ enum CitationKind {
     Promise,
     Protocol,
     Edge,
+    Record,
 }
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
@@ -32,6 +38,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     };
     let mut defined = defined_numbers(design, CitationKind::Design);
     defined.extend(defined_numbers(protocol, CitationKind::Protocol));
+    defined.extend(record_numbers(tree));
     let mut findings = Vec::new();
     for file in &tree.files {
         for (line, kind, number) in citations(&comment_words(file)) {
@@ -49,6 +56,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
                     CitationKind::Edge => {
                         format!("edge {number} is not in docs/internals/beanstalkd-protocol.md")
                     }
+                    CitationKind::Record => format!("ADR {number} is not in {RECORDS_DIR}"),
                 };
                 findings.push(Finding::new(&file.path, line, message));
             }
@@ -83,6 +91,13 @@ fn defined_numbers(document: &SourceFile, kind: CitationKind) -> BTreeSet<(Citat
         .collect()
 }
 
+fn record_numbers(tree: &Tree) -> impl Iterator<Item = (CitationKind, String)> {
+    tree.files.iter().filter_map(|file| {
+        let (number, _title) = file.path.strip_prefix(RECORDS_DIR)?.split_once('-')?;
+        Some((CitationKind::Record, number.to_owned()))
+    })
+}
+
 /// Returns the words of a file's comments, or all words of a Markdown file, with their line
 /// numbers. A line without a comment yields an empty word, so a citation can continue on the next
 /// line but not across code.
@@ -90,7 +105,7 @@ fn comment_words<'a>(file: &'a SourceFile) -> Vec<(usize, &'a str)> {
     let comment = |line: &'a str| match file.path.rsplit('.').next().unwrap_or_default() {
         "md" => Some(line),
         "rs" | "proto" => line.split_once("//").map(|(_, text)| text),
-        "talk" | "txt" | "toml" => line.strip_prefix('#'),
+        "talk" | "txt" | "toml" | "sh" | "py" => line.trim_start().strip_prefix('#'),
         _ => None,
     };
     let mut words = Vec::new();
@@ -126,7 +141,9 @@ fn citations<'a>(words: &[(usize, &'a str)]) -> Vec<(usize, CitationKind, &'a st
             if matches!(*word, "and" | "or" | "to") {
                 continue;
             }
-            let number = word.trim_end_matches(|c: char| !c.is_ascii_digit());
+            // In a Markdown link, the number is followed by the link's target.
+            let text = word.split_once("](").map_or(*word, |(text, _target)| text);
+            let number = text.trim_end_matches(|c: char| !c.is_ascii_digit());
             if !number.split('-').all(is_number) {
                 break;
             }
@@ -204,5 +221,23 @@ mod tests {
             .collect();
         let bad = |line| ("bad.rs".to_owned(), line);
         assert_eq!(found, [bad(1), bad(2), bad(2), bad(3)]);
+    }
+
+    #[test]
+    fn citations_of_missing_decision_records_are_reported() {
+        let tree = Tree::from_files(&[
+            ("docs/internals/design.md", ""),
+            ("docs/internals/beanstalkd-protocol.md", ""),
+            ("docs/internals/adr/0001-rows.md", "# 0001: Rows\n"),
+            ("good.rs", "// See ADR 0001.\n"),
+            ("list.rs", "// See ADRs 0001 and 0002.\n"),
+            ("wrapped.rs", "/// Rows (ADR\n/// 0002).\n"),
+            ("link.md", "See [ADR 0002](adr/0001-rows.md).\n"),
+            ("script.sh", "    # Rows (ADR 0002).\n"),
+        ]);
+        let found: Vec<_> = check(&tree).iter().map(Finding::to_string).collect();
+        let expected = ["list.rs:1", "wrapped.rs:2", "link.md:1", "script.sh:1"]
+            .map(|place| format!("error: {place}: ADR 0002 is not in docs/internals/adr/"));
+        assert_eq!(found, expected);
     }
 }
