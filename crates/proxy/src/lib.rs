@@ -3,7 +3,7 @@
 //!
 //! Each client gets one connection to a node. When that node fails or drains, the proxy resumes the
 //! client's session on another one, and the client sees only a pause. ADR 0022 specifies the
-//! protocol. ADR 0043 adds spare connections and early replies, which save round trips.
+//! protocol, including the spare connections and early replies that save round trips.
 //!
 //! `session` makes the decisions for one client, without I/O or a clock, and `connection` performs
 //! its I/O. `nodes` has the health of the nodes, `probe` updates it, and `dial` chooses and

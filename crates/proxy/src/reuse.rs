@@ -1,4 +1,4 @@
-//! Opens a new client's session, on a spare connection if there is one (ADR 0043).
+//! Opens a new client's session, on a spare connection if there is one (ADR 0022).
 
 use std::{pin::pin, sync::Arc, time::Duration};
 

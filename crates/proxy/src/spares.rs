@@ -1,4 +1,4 @@
-//! The connections to nodes whose session has ended, and which wait for a client (ADR 0043).
+//! The connections to nodes whose session has ended, and which wait for a client (ADR 0022).
 //!
 //! A spare connection takes the place of a client that has left, and a new client takes or closes
 //! at least one. The limit on clients therefore also covers their memory and descriptors.

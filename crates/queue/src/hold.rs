@@ -1,5 +1,5 @@
 //! Holds, which keep new jobs out of a tenant's new shard until its old jobs have arrived (ADR
-//! 0054).
+//! 0044).
 //!
 //! The hold of `shop.*` is the placement rule `trellis-hold.shop.*`, which lists the receiving
 //! shards and matches no real tube. `apply` ignores it: nodes refuse before they submit.

@@ -225,7 +225,7 @@ impl LocalQueues {
     /// Submits one command to this group's log, and returns its reply.
     pub async fn execute<C: ManagedCommand>(&self, command: C) -> Result<C::Reply, Problem> {
         let (node, command) = (self.node()?, command.into_command());
-        // A node that has not learned of a move's placement may lack its hold too (ADR 0054).
+        // A node that has not learned of a move's placement may lack its hold too (ADR 0044).
         if self.adds_jobs_to_foreign_tube(&command) {
             Box::pin(self.catch_up()).await?;
         }

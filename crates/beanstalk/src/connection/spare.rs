@@ -1,4 +1,4 @@
-//! Keeps a proxy's connection open between two sessions (ADR 0043).
+//! Keeps a proxy's connection open between two sessions (ADR 0022).
 //!
 //! A *spare* connection is only a socket. It has no session and no rights, and its next hello gets
 //! both as on a new connection. Closing it is always safe, because the proxy then opens another.

@@ -1,4 +1,4 @@
-//! Answers commands about the session's own tubes without waiting for the node (ADR 0043).
+//! Answers commands about the session's own tubes without waiting for the node (ADR 0022).
 //!
 //! The command is still sent, and the node's reply must be the same. An early reply is given only
 //! while the pipeline is empty, so these replies of the node precede all others. A move repeats

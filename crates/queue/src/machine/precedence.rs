@@ -1,4 +1,4 @@
-//! Decides which tube serves a worker that watches several (ADR 0034).
+//! Decides which tube serves a worker that watches several (ADR 0030).
 //!
 //! Order numbers and turns are comparable only within one queue. Tubes are therefore compared by
 //! the priority and the age of their jobs. Job IDs increase over time, so a lower ID means an older

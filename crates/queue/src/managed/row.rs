@@ -360,7 +360,7 @@ pub struct Attributes {
 }
 
 /// The state that a message passes on to its replacement in the deduplication mode `latest`. A
-/// *chain* is a series of messages in which each replaced the one before (ADR 0034).
+/// *chain* is a series of messages in which each replaced the one before (ADR 0030).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chain {
     /// The ID of the original message in a series of replacements. When messages are ordered by

@@ -1,4 +1,4 @@
-//! *Failed jobs* are jobs that their framework, such as Laravel, has given up on (ADR 0032). The
+//! *Failed jobs* are jobs that their framework, such as Laravel, has given up on (ADR 0040). The
 //! worker has deleted them, so they exist only in history. A failed job is *resolved* once it has
 //! been retried, dismissed by an operator, or superseded by a later run of the same job.
 

@@ -1,4 +1,4 @@
-//! Failure reports (ADR 0029): accepting them, and joining them to the history records that they
+//! Failure reports (ADR 0040): accepting them, and joining them to the history records that they
 //! follow.
 
 use std::{cmp::Ordering, collections::BTreeSet, io};

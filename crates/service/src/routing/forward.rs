@@ -201,8 +201,7 @@ impl Forwarding<'_> {
         let incoming = match self.send(node, group).await {
             Ok(incoming) => incoming,
             Err(error) => {
-                // A settlement or a lease may have been lost between the groups
-                // (ADR 0015).
+                // A settlement or a lease may have been lost between the groups (ADR 0015).
                 let is_lost = self.kind == RequestKind::Settle
                     || (self.kind == RequestKind::Pull && error == ForwardError::OutcomeUnknown);
                 if let Some(queue) = queue.filter(|_| is_lost) {

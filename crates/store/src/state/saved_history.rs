@@ -1,4 +1,4 @@
-//! Reads the message history that a backup has: that of the queues with failed jobs (ADR 0053).
+//! Reads the message history that a backup has: that of the queues with failed jobs (ADR 0011).
 
 use std::{collections::BTreeMap, io};
 

@@ -1,4 +1,4 @@
-//! Selects the rows of some tubes, for a backup that holds only those (ADR 0049).
+//! Selects the rows of some tubes, for a backup that holds only those (ADR 0044).
 
 use std::{collections::BTreeSet, io};
 

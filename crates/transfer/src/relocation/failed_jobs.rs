@@ -1,4 +1,4 @@
-//! Recreates the unresolved failed jobs of the copies in the new shard's history (ADR 0054).
+//! Recreates the unresolved failed jobs of the copies in the new shard's history (ADR 0044).
 //!
 //! No command writes history directly. Each job is therefore imported as buried, so that no worker
 //! gets it, and is deleted. Its failure is then reported, as by a worker after a deletion.

@@ -1,4 +1,4 @@
-//! Marks a move in the cluster, so that a command with another directory can see it (ADR 0049).
+//! Marks a move in the cluster, so that a command with another directory can see it (ADR 0044).
 //!
 //! The mark of a move of `tenant-a*` is a placement rule such as `trellis-move.5f3a9c01.tenant-a*`,
 //! which matches no real tube. A mark on a queue would have a gap, because no queue exists between
@@ -34,7 +34,7 @@ impl Mark {
     }
 
     /// Returns the rule with which the new shards refuse producers until the import ends (ADR
-    /// 0054).
+    /// 0044).
     pub(super) fn hold(pattern: &str) -> Self {
         Self(hold_rule(pattern))
     }

@@ -10,7 +10,7 @@
 //!
 //! `state` records each step before the next one depends on it, and every step can be repeated. The
 //! same command therefore finishes an interrupted move, and `mark` keeps other commands away from
-//! it. See ADRs 0044, 0049 and 0054.
+//! it. See ADR 0044.
 
 mod args;
 mod copies;

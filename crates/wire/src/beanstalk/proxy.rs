@@ -1,5 +1,5 @@
-//! The lines that `trellis proxy` and a node add to the beanstalkd protocol. ADR 0022 and
-//! ADR 0043 specify them.
+//! The lines that `trellis proxy` and a node add to the beanstalkd protocol. ADR 0022
+//! specifies them.
 
 use std::{fmt, fmt::Write as _, net::IpAddr, str::FromStr, str::SplitAsciiWhitespace};
 

@@ -1,4 +1,4 @@
-//! Computes how many workers a queue can keep busy (ADR 0034).
+//! Computes how many workers a queue can keep busy (ADR 0030).
 
 use trellis_types::{Timestamp, TubeName};
 

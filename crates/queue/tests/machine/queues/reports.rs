@@ -1,4 +1,4 @@
-//! Tests of failure reports (ADR 0029), and of an operator's pause.
+//! Tests of failure reports (ADR 0040), and of an operator's pause.
 
 use trellis_queue::{FEATURE_LEVEL, Feature};
 

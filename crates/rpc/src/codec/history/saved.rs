@@ -1,4 +1,4 @@
-//! Selects and encodes the parts of message history that a backup has (ADR 0053).
+//! Selects and encodes the parts of message history that a backup has (ADR 0011).
 
 use std::{io, ops::Range};
 

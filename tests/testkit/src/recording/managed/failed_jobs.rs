@@ -1,4 +1,4 @@
-//! Lets jobs fail as in a framework, and then retries them through two nodes at once (ADR 0032).
+//! Lets jobs fail as in a framework, and then retries them through two nodes at once (ADR 0040).
 //!
 //! A retry puts a copy of the failed job. Only jobs that still need a retry may be copied, and each
 //! only once. Failed jobs are stored in the queue's history, so a missing copy is recorded as a gap

@@ -1,4 +1,4 @@
-//! Checks how a fair queue interacts with other tubes (ADR 0034).
+//! Checks how a fair queue interacts with other tubes (ADR 0030).
 //!
 //! The fair queue's messages must keep their key when an operator tries to move them to a plain
 //! tube. A worker that also watches a second queue must get them before a newer message of the

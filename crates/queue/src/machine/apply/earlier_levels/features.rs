@@ -95,7 +95,7 @@ macro_rules! with_earlier_features {
         SteppedChanges = 5,
         /// An operator's pause keeps its tube in existence.
         LastingPauses = 5,
-        /// A worker can report an error apart from settling the message (ADR 0029).
+        /// A worker can report an error apart from settling the message (ADR 0040).
         FailureReports = 5,
         /// History records the burial of an exhausted message, and each kick or retry.
         HistoryEvents = 5,
@@ -112,7 +112,7 @@ macro_rules! with_earlier_features {
         RecordedLag = 6,
         /// A queue counts the jobs that their framework gave up on, and the releases that had no
         /// error. Its history keeps long error texts, and whether each failed job was retried,
-        /// dismissed or superseded (ADR 0032).
+        /// dismissed or superseded (ADR 0040).
         FailedJobs = 6,
         /// In a queue with no retry limit and no retry delay, a job reserves the memory for
         /// recording a failure when it needs that memory, instead of on arrival.
@@ -122,7 +122,7 @@ macro_rules! with_earlier_features {
         DeferredCopies = 6,
         /// In the deduplication mode `latest`, a message that replaces a waiting one inherits its
         /// age. The `max_wait` setting limits how long repeated replacements postpone delivery, but
-        /// never shortens the delay of the original message (ADR 0034).
+        /// never shortens the delay of the original message (ADR 0030).
         TimelyReplacements = 6,
         /// If a delivery is known not to have reached a worker, the message's key gets back its
         /// round-robin turn in a fair queue, and the rate limits get back their tokens.

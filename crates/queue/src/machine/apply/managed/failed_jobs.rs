@@ -1,4 +1,4 @@
-//! Counts the jobs that their framework has given up on, until they are resolved (ADR 0032).
+//! Counts the jobs that their framework has given up on, until they are resolved (ADR 0040).
 //!
 //! Such a job exists only in history, which `apply` cannot read. A node therefore first reads the
 //! job's history records (the *check*), and then submits a *change*: a late failure report or a

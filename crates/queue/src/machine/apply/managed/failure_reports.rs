@@ -1,5 +1,5 @@
 //! Errors that workers report apart from a settlement, because the beanstalkd protocol cannot carry
-//! one (ADR 0029). A report never changes when or whether a message is delivered.
+//! one (ADR 0040). A report never changes when or whether a message is delivered.
 
 use trellis_types::JobId;
 

@@ -1,4 +1,4 @@
-//! Adapts message history to what a backup has kept of it (ADR 0053). This runs during a restore,
+//! Adapts message history to what a backup has kept of it (ADR 0011). This runs during a restore,
 //! and never for a log entry.
 
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 //! A message is *pending* from its send until its first delivery. A new message with the same
 //! deduplication ID replaces the pending message, and inherits its place and its due time. The new
 //! message also inherits its age. If the order of a key would make the replacement run late, both
-//! messages are kept instead (ADR 0034).
+//! messages are kept instead (ADR 0030).
 
 use trellis_types::{JobId, Priority, Timestamp};
 

@@ -1,4 +1,4 @@
-//! Tracks the turns of the keys in a fair queue (ADR 0034).
+//! Tracks the turns of the keys in a fair queue (ADR 0030).
 //!
 //! A key's *turn* is the order number that gives its place in the round-robin. A delivery uses up
 //! the turn, which sends the key to the back. If the delivery reaches no worker, it is *refunded*:

@@ -1,4 +1,4 @@
-//! Tests the hold with which a move keeps new jobs out of a tenant's new shard (ADR 0054).
+//! Tests the hold with which a move keeps new jobs out of a tenant's new shard (ADR 0044).
 
 use std::{ops::Range, time::Duration};
 
