@@ -1,5 +1,5 @@
 //! Checks that each procedure of the manual that deletes, replaces or moves data has a test or a
-//! reason for having none. See "Procedures of the manual" in `docs/internals/testing.md`.
+//! reason for having none. See "Procedures of the manual" in `docs/internals/running-tests.md`.
 
 mod commands;
 mod passages;
