@@ -6,27 +6,36 @@
 //! subscription. If the job is still ready after [`RENOTIFY_DELAY`], the next subscriber is
 //! notified.
 //!
+//! An applied entry leads to a check of only the tubes that it has changed, so its cost does not
+//! depend on the number of subscribers. A periodic check covers the subscribers' reservations, and
+//! the tubes that still have ready jobs. A job can become ready only through a change of its row,
+//! so one of the two checks finds every deliverable job.
+//!
 //! Subscriptions are not replicated. A lost or useless notification is harmless, because routers
 //! poll again.
 //!
 //! Lock order: state machine, then subscribers. See design 17.4 and ADR 0013.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use trellis_queue::Machine;
+use trellis_queue::{Change, Machine};
 use trellis_types::{JobId, SessionId, Timestamp, TubeName};
 
 /// How long a notified subscriber has to reserve a job before the next one is notified of it.
 pub(crate) const RENOTIFY_DELAY: Duration = Duration::from_millis(20);
 
+/// The jobs that were announced recently, each with the time from which it may be announced again.
+pub(crate) type NotifiedJobs = HashMap<JobId, Instant>;
+
 #[derive(Default)]
 pub(crate) struct Notifier {
     subscribers: Mutex<Subscribers>,
+    /// Signals a new subscriber or a changed tube.
     pub(crate) wakeup: Notify,
 }
 
@@ -35,6 +44,13 @@ struct Subscribers {
     last_number: u64,
     /// The numbers increase, so this is in order of subscription.
     by_number: BTreeMap<u64, Subscriber>,
+    /// The numbers of each tube's subscribers. No set is empty.
+    by_tube: BTreeMap<TubeName, BTreeSet<u64>>,
+    /// The tubes of `by_tube` that the next check must visit.
+    changed_tubes: BTreeSet<TubeName>,
+    /// The tubes of `by_tube` that had ready jobs at their last check. Those jobs were announced
+    /// already, or could not be delivered, for example because of a pause.
+    tubes_with_jobs: BTreeSet<TubeName>,
 }
 
 struct Subscriber {
@@ -43,12 +59,59 @@ struct Subscriber {
     sender: oneshot::Sender<()>,
 }
 
+impl Subscribers {
+    /// Returns the number of the new subscriber.
+    fn add(&mut self, subscriber: Subscriber) -> u64 {
+        self.last_number += 1;
+        let number = self.last_number;
+        for tube in &subscriber.tubes {
+            let numbers = self.by_tube.entry(tube.clone()).or_default();
+            // If the tube has other subscribers, the checks cover it already.
+            if numbers.is_empty() {
+                self.changed_tubes.insert(tube.clone());
+            }
+            numbers.insert(number);
+        }
+        self.by_number.insert(number, subscriber);
+        number
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Subscriber> {
+        let subscriber = self.by_number.remove(&number)?;
+        for tube in &subscriber.tubes {
+            let Some(numbers) = self.by_tube.get_mut(tube) else {
+                continue;
+            };
+            numbers.remove(&number);
+            if numbers.is_empty() {
+                self.by_tube.remove(tube);
+                self.changed_tubes.remove(tube);
+                self.tubes_with_jobs.remove(tube);
+            }
+        }
+        Some(subscriber)
+    }
+
+    /// Ends the wait of a subscriber, and removes it.
+    fn notify(&mut self, number: u64) {
+        if let Some(subscriber) = self.remove(number) {
+            // The subscriber may just have left. Its job is then announced to the next one after
+            // `RENOTIFY_DELAY`.
+            let _ = subscriber.sender.send(());
+        }
+    }
+
+    fn first_of(&self, tube: &TubeName) -> Option<u64> {
+        self.by_tube.get(tube)?.first().copied()
+    }
+}
+
 /// Removes a subscription when its future completes or is dropped.
 struct SubscriptionGuard<'a>(&'a Notifier, u64);
 
 impl Drop for SubscriptionGuard<'_> {
     fn drop(&mut self) {
-        self.0.subscribers.lock().by_number.remove(&self.1);
+        self.0.subscribers.lock().remove(self.1);
     }
 }
 
@@ -57,18 +120,11 @@ impl Notifier {
     /// about to expire.
     pub(super) async fn wait(&self, session: SessionId, tubes: Vec<TubeName>) {
         let (sender, receiver) = oneshot::channel();
-        let number = {
-            let mut subscribers = self.subscribers.lock();
-            subscribers.last_number += 1;
-            let number = subscribers.last_number;
-            let subscriber = Subscriber {
-                session,
-                tubes,
-                sender,
-            };
-            subscribers.by_number.insert(number, subscriber);
-            number
-        };
+        let number = self.subscribers.lock().add(Subscriber {
+            session,
+            tubes,
+            sender,
+        });
         let _guard = SubscriptionGuard(self, number);
         self.wakeup.notify_one();
         // An error also ends the wait. The caller reads the state machine in either case.
@@ -78,54 +134,81 @@ impl Notifier {
     /// Returns the number of subscribers that wait for `tube`.
     pub(crate) fn subscriber_count(&self, tube: &TubeName) -> u64 {
         let subscribers = self.subscribers.lock();
-        let matching = subscribers
-            .by_number
-            .values()
-            .filter(|subscriber| subscriber.tubes.contains(tube));
-        matching.count() as u64
+        subscribers.by_tube.get(tube).map_or(0, BTreeSet::len) as u64
     }
 
     pub(crate) fn is_idle(&self) -> bool {
         self.subscribers.lock().by_number.is_empty()
     }
 
-    /// Notifies and removes the subscribers that have a ready job or an expiring reservation.
-    /// `notified_jobs` holds the jobs that were announced recently, each with the time from which
-    /// it may be announced again.
-    pub(crate) fn notify_subscribers(
-        &self,
-        machine: &Machine,
-        cluster_time: Timestamp,
-        notified_jobs: &mut HashMap<JobId, Instant>,
-        now: Instant,
-    ) {
-        notified_jobs.retain(|_, until| *until > now);
+    /// Requests a check of the tubes that an entry has changed, if they have subscribers.
+    pub(crate) fn on_changes(&self, changes: &[Change], machine: &Machine) {
         let mut subscribers = self.subscribers.lock();
-        // One iterator for each tube, so that no subscriber skips the jobs of all earlier ones.
-        let mut jobs_by_tube = HashMap::new();
-        let mut to_notify = Vec::new();
-        for (number, subscriber) in &subscribers.by_number {
-            let job = subscriber.tubes.iter().find_map(|tube| {
-                let jobs = jobs_by_tube
-                    .entry(tube)
-                    .or_insert_with(|| machine.deliverable_jobs(tube));
-                jobs.find(|job| !notified_jobs.contains_key(job))
-            });
-            notified_jobs.extend(job.map(|job| (job, now + RENOTIFY_DELAY)));
-            let deadline_soon_at = machine.deadline_soon_at(subscriber.session);
-            if job.is_some()
-                || deadline_soon_at.is_some_and(|deadline_soon_at| deadline_soon_at <= cluster_time)
-            {
-                to_notify.push(*number);
-            }
+        if subscribers.by_tube.is_empty() {
+            return;
         }
-        drop(jobs_by_tube);
-        for number in to_notify {
-            if let Some(subscriber) = subscribers.by_number.remove(&number) {
-                // The subscriber may just have left. The job is then announced to the next one
-                // after `RENOTIFY_DELAY`.
-                let _ = subscriber.sender.send(());
+        for change in changes {
+            if let Change::Row(key) = change
+                && let Some(tube) = machine.tube_affected_by(*key)
+                && subscribers.by_tube.contains_key(tube)
+                && subscribers.changed_tubes.insert(tube.clone())
+            {
+                self.wakeup.notify_one();
             }
         }
     }
+
+    /// Requests a check of all tubes, because a snapshot does not report its changes.
+    pub(crate) fn on_state_replaced(&self) {
+        let mut subscribers = self.subscribers.lock();
+        subscribers.changed_tubes = subscribers.by_tube.keys().cloned().collect();
+        self.wakeup.notify_one();
+    }
+
+    /// Announces the deliverable jobs of the changed tubes, except for `notified_jobs`.
+    pub(crate) fn check_changed_tubes(
+        &self,
+        machine: &Machine,
+        notified_jobs: &mut NotifiedJobs,
+        now: Instant,
+    ) {
+        let mut subscribers = self.subscribers.lock();
+        while let Some(tube) = subscribers.changed_tubes.pop_first() {
+            if !machine.has_ready_jobs(&tube) {
+                subscribers.tubes_with_jobs.remove(&tube);
+                continue;
+            }
+            subscribers.tubes_with_jobs.insert(tube.clone());
+            for job in machine.deliverable_jobs(&tube) {
+                let Some(number) = subscribers.first_of(&tube) else {
+                    break;
+                };
+                if notified_jobs.get(&job).is_none_or(|until| *until <= now) {
+                    notified_jobs.insert(job, now + RENOTIFY_DELAY);
+                    subscribers.notify(number);
+                }
+            }
+        }
+    }
+
+    /// Notifies the subscribers whose reservations are about to expire, and requests another check
+    /// of the tubes that had ready jobs.
+    pub(crate) fn on_timer(&self, machine: &Machine, cluster_time: Timestamp) {
+        let mut subscribers = self.subscribers.lock();
+        let mut expiring = Vec::new();
+        for (number, subscriber) in &subscribers.by_number {
+            let deadline_soon_at = machine.deadline_soon_at(subscriber.session);
+            if deadline_soon_at.is_some_and(|at| at <= cluster_time) {
+                expiring.push(*number);
+            }
+        }
+        for number in expiring {
+            subscribers.notify(number);
+        }
+        let mut tubes = std::mem::take(&mut subscribers.tubes_with_jobs);
+        subscribers.changed_tubes.append(&mut tubes);
+    }
 }
+
+#[cfg(test)]
+mod tests;

@@ -74,6 +74,7 @@ impl DataPlaneObserver {
 impl ApplyObserver for DataPlaneObserver {
     fn on_changes(&mut self, changes: &[Change], machine: &Machine) {
         self.context.storage_shares.on_changes(changes, machine);
+        self.context.sharding.notifier.on_changes(changes, machine);
         if self.tracks_jobs {
             self.context.sessions.lock().on_changes(changes, machine);
         }
@@ -160,6 +161,7 @@ impl ApplyObserver for DataPlaneObserver {
 
     fn on_state_replaced(&mut self, machine: &Machine, _: Option<Position>) {
         self.context.storage_shares.on_state_replaced(machine);
+        self.context.sharding.notifier.on_state_replaced();
         self.sync_puts_refused(machine);
         self.sync_routing_table(machine);
         let mut sessions = self.context.sessions.lock();

@@ -1,48 +1,47 @@
 //! The task that [notifies](crate::groups::notify) the reserves that span several groups.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use tokio::time::sleep_until;
 use trellis_consensus::time;
 
 use crate::{
     context::{NodeContext, RunningParts},
-    groups::notify::RENOTIFY_DELAY,
+    groups::notify::{NotifiedJobs, RENOTIFY_DELAY},
 };
 
-/// How often the subscribers' reservations are checked for `DEADLINE_SOON` while no entries are
-/// applied.
+/// How often the subscribers' reservations are checked for `DEADLINE_SOON`.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Checks the subscribers whenever entries are applied, and periodically. Sleeps while there are no
-/// subscribers.
+/// Checks the subscribers' tubes whenever they change, and runs the notifier's timer. Sleeps while
+/// there are no subscribers.
 pub(crate) async fn run_notifier(context: Arc<NodeContext>, running: RunningParts) {
-    let mut applied = running.consensus.applied();
-    let mut notified_jobs = HashMap::new();
+    let notifier = &context.sharding.notifier;
+    let mut notified_jobs = NotifiedJobs::new();
+    let mut timer_at = time::now();
     loop {
-        if context.sharding.notifier.is_idle() {
-            context.sharding.notifier.wakeup.notified().await;
+        if notifier.is_idle() {
+            notifier.wakeup.notified().await;
         }
-        applied.borrow_and_update();
         let now = time::now();
-        let cluster_time = context.clock.estimate_at(now).unwrap_or_default();
+        if timer_at <= now {
+            timer_at = now + DEADLINE_CHECK_INTERVAL;
+            notified_jobs.retain(|_, until| *until > now);
+            let cluster_time = context.clock.estimate_at(now).unwrap_or_default();
+            running.consensus.with_machine(|machine| {
+                notifier.on_timer(machine, cluster_time.max(machine.now()));
+            });
+        }
         running.consensus.with_machine(|machine| {
-            let cluster_time = cluster_time.max(machine.now());
-            context.sharding.notifier.notify_subscribers(
-                machine,
-                cluster_time,
-                &mut notified_jobs,
-                now,
-            );
+            notifier.check_changed_tubes(machine, &mut notified_jobs, now);
         });
-        let delay = if notified_jobs.is_empty() {
-            DEADLINE_CHECK_INTERVAL
-        } else {
-            RENOTIFY_DELAY
-        };
+        if !notified_jobs.is_empty() {
+            timer_at = timer_at.min(now + RENOTIFY_DELAY);
+        }
         tokio::select! {
-            changed = applied.changed() => if changed.is_err() { return },
-            () = context.sharding.notifier.wakeup.notified() => {}
-            () = tokio::time::sleep(delay) => {}
+            biased;
+            () = notifier.wakeup.notified() => {}
+            () = sleep_until(timer_at.into()) => {}
         }
     }
 }

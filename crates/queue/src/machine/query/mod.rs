@@ -20,7 +20,7 @@ use std::ops::Bound;
 use trellis_types::{IncarnationId, JobId, NodeId, SessionId, Timestamp, TubeName, limits};
 
 use super::{Machine, state::PackedState};
-use crate::{Feature, IncarnationView, JobView, ServerView, TubeId, TubeView};
+use crate::{Feature, IncarnationView, JobView, Key, ServerView, TubeId, TubeView};
 
 /// A position in [`Machine::tube_page`]. The default is the start.
 #[derive(Clone, Copy, Debug, Default)]
@@ -231,6 +231,34 @@ impl Machine {
         let first = tube.and_then(|tube| tube.first_ready(Bound::Unbounded));
         std::iter::successors(first, move |key| tube?.first_ready(Bound::Excluded(*key)))
             .map(|key| key.job)
+    }
+
+    /// Returns the tube whose deliverable jobs may depend on the row `key`. Returns `None` for a
+    /// deleted job or message group, whose tube is no longer known.
+    pub fn tube_affected_by(&self, key: Key) -> Option<&TubeName> {
+        let id = match key {
+            Key::Tube(id) | Key::Queue(id) | Key::Counters(id) => id,
+            Key::Job(job) => self.jobs.get(job)?.tube,
+            Key::MessageGroup(group) => self.message_groups.get(&group)?.tube,
+            Key::Meta
+            | Key::Incarnation(_)
+            | Key::BlockedReserve(_)
+            | Key::TimeSeries(..)
+            | Key::Attributes(_)
+            | Key::DedupRecord(_)
+            | Key::Document(_)
+            | Key::Routing
+            | Key::HistorySegment(_)
+            | Key::Worker(_)
+            | Key::Resumable(_) => return None,
+        };
+        Some(&self.tubes.get(id)?.name)
+    }
+
+    /// Returns whether the tube has a ready job, even if it cannot deliver that job now.
+    pub fn has_ready_jobs(&self, tube: &TubeName) -> bool {
+        self.tube_by_name(tube)
+            .is_some_and(|tube| tube.ready_count() > 0)
     }
 
     /// Returns when a blocked reserve of the session gets `DEADLINE_SOON`, or `None` if the session
