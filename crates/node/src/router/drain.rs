@@ -1,12 +1,9 @@
 //! Applies the [rules of a drain](crate::drain_policy) to a router, and closes a router that a
 //! slow node has dismissed.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use trellis_types::ConnectionId;
+use trellis_types::{ConnectionId, JobId};
 
 use super::{RouteState, Router};
 use crate::{
@@ -105,7 +102,8 @@ impl Router {
             return;
         }
         self.reservations_poll = Some((self.last_poll_number, now));
-        let groups: BTreeSet<_> = self.reserved_jobs.iter().map(|job| job.group()).collect();
+        let jobs = self.first_reserved_job_per_group();
+        let groups: Vec<_> = jobs.map(JobId::group).collect();
         for group in groups {
             if self.sessions.contains_key(&group) {
                 self.poll(group, Vec::new(), false);

@@ -226,7 +226,10 @@ impl Router {
 
     /// Handles a group's report that the client has no reservations there.
     pub(super) fn clear_reservations(&mut self, group: GroupId) {
-        self.reserved_jobs.retain(|job| job.group() != group);
+        // Most polls report this, and must not visit the jobs that the client holds elsewhere.
+        if self.has_reservations_in(group) {
+            self.reserved_jobs.retain(|job| job.group() != group);
+        }
     }
 
     /// Handles the end of a group session. If it was in another group, its requests are retried
@@ -257,7 +260,7 @@ impl Router {
             end,
             GroupSessionEnd::Unreachable | GroupSessionEnd::Closed(CloseReason::Drained)
         );
-        let has_reservations = self.reserved_jobs.iter().any(|job| job.group() == group);
+        let has_reservations = self.has_reservations_in(group);
         let has_unknown_outcome = |expected: &ExpectedReply| match expected {
             ExpectedReply::Reply(number) => {
                 let slot = self

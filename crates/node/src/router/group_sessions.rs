@@ -10,12 +10,14 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
+    iter,
+    ops::Bound,
     sync::Arc,
     time::Instant,
 };
 
 use trellis_queue::RoutingTable;
-use trellis_types::{GroupId, JobId, TubeName};
+use trellis_types::{GroupId, JobId, TubeName, limits};
 
 use super::{ExpectedReply, GroupRequest, REFERENCE_TIMEOUT, RouteState, Router, RouterAction};
 use crate::{SessionReply, SessionRequest, TubeRefChange};
@@ -78,9 +80,25 @@ impl Router {
     /// which the client has a reservation, which may cause `DEADLINE_SOON`.
     pub(super) fn reserve_groups(&self) -> BTreeSet<GroupId> {
         let owners = self.consumable().map(|tube| self.table.owner(tube));
+        let jobs = self.first_reserved_job_per_group();
         owners
-            .chain(self.reserved_jobs.iter().map(|job| self.group_of_job(*job)))
+            .chain(jobs.map(|job| self.group_of_job(job)))
             .collect()
+    }
+
+    /// Returns one reserved job for each group in which the client has any. Job IDs sort by group,
+    /// so it skips the other jobs, of which a client may hold many thousands.
+    pub(super) fn first_reserved_job_per_group(&self) -> impl Iterator<Item = JobId> {
+        iter::successors(self.reserved_jobs.first().copied(), |job| {
+            let last_of_group = JobId(job.0 | limits::JOB_ID_MAX);
+            let later = (Bound::Excluded(last_of_group), Bound::Unbounded);
+            self.reserved_jobs.range(later).next().copied()
+        })
+    }
+
+    pub(super) fn has_reservations_in(&self, group: GroupId) -> bool {
+        self.first_reserved_job_per_group()
+            .any(|job| job.group() == group)
     }
 
     /// Returns the watched tubes that this group owns, and from which the client may reserve.

@@ -3,7 +3,7 @@
 
 use trellis_wire::beanstalk::Request;
 
-use super::{REMOTE, ShardedFixture, watch_only};
+use super::{HOME, REMOTE, ShardedFixture, watch_only};
 use crate::session::tests::{put, tube};
 
 #[test]
@@ -41,6 +41,23 @@ fn a_client_sees_both_groups_as_one_server() {
     assert_eq!(fixture.take_replies(worker), ["reserved 2"]);
     fixture.send(worker, jobs.into_iter().map(Request::Delete));
     assert_eq!(fixture.take_replies(worker), ["Deleted", "Deleted"]);
+}
+
+#[test]
+fn a_reserve_visits_one_held_job_per_group() {
+    let mut fixture = ShardedFixture::new();
+    let worker = fixture.connect();
+    for name in ["away", "here"] {
+        fixture.send(worker, [Request::Use(tube(name))]);
+        fixture.send(worker, (0..10).map(|_| put("a")));
+    }
+    fixture.send(worker, watch_only(&["away", "here"]));
+    fixture.send(worker, (0..20).map(|_| Request::Reserve));
+    let client = &fixture.clients[worker];
+    assert_eq!(client.reserved_jobs.len(), 20);
+    let visited = client.router.first_reserved_job_per_group();
+    let groups: Vec<_> = visited.map(|job| job.group()).collect();
+    assert_eq!(groups, [HOME, REMOTE]);
 }
 
 #[test]
