@@ -213,7 +213,10 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     let number = group_id(u32::from(last.unwrap_or_default()) + 1)?;
     check_admission(context, address).await?;
     let mut groups = table.groups.clone();
-    let nodes = target.addresses.len();
+    let nodes = match target.addresses.len() {
+        1 => "1 node".to_owned(),
+        count => format!("{count} nodes"),
+    };
     groups.push(GroupEntry {
         number,
         cluster_id,
@@ -225,7 +228,7 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     // those without a running job have been disconnected.
     tokio::time::sleep(RECONNECT_GRACE + Duration::from_millis(500)).await;
     Ok(format!(
-        "added shard {number} with {nodes} nodes; when the running jobs have finished, assign tubes to it with `trellis tubes place`"
+        "added shard {number} with {nodes}; when the running jobs have finished, assign tubes to it with `trellis tubes place`"
     ))
 }
 
