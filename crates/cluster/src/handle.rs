@@ -84,8 +84,8 @@ impl ClusterHandle {
         self.0.stopped().await
     }
 
-    /// Invites the node whose peer port is at `address`, which must not be in a cluster yet. That
-    /// node then asks to join.
+    /// Invites the node whose peer port is at `address`, which must not be in a cluster yet, and
+    /// must respond at the address that it advertises. That node then asks to join.
     pub async fn add_member(&self, address: &str) -> Result<String, AdminError> {
         self.submit_change(Change::Add(address.to_owned())).await
     }

@@ -144,6 +144,7 @@ impl MembershipService {
             total_jobs: alone::total_jobs(context),
             fingerprint: context.admission.fingerprint.to_bytes(),
             known_peers: context.admission.peers_to_share(&membership),
+            address: context.address.clone(),
         }))
     }
 

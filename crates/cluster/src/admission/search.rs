@@ -189,7 +189,11 @@ async fn identify(context: &ClusterContext, address: String) -> (String, Option<
     (address, reply)
 }
 
-async fn hello(context: &ClusterContext, address: &str) -> Result<pb::HelloReply, CallError> {
+/// Asks who runs at `address`. The call carries no secret, and changes nothing on either node.
+pub(crate) async fn hello(
+    context: &ClusterContext,
+    address: &str,
+) -> Result<pb::HelloReply, CallError> {
     let peers = &context.admission.anonymous;
     let request = pb::HelloRequest::default();
     peer_client::hello(peers, NodeId::default(), address, HELLO_TIMEOUT, request).await

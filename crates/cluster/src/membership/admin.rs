@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     AdminError, ClusterContext,
-    admission::search::trust,
+    admission::search::{hello, trust},
     assessment::{current, verdict::check_removal_leaves_majority},
     convert,
     health::{contact::Contacts, greetings::greet},
@@ -155,6 +155,8 @@ pub(crate) async fn add_learner(
     level: u32,
 ) -> AdminResult {
     let consensus = require_consensus(context)?;
+    // This precedes the lock, so that a node with a wrong address cannot delay other changes.
+    let address_check = check_advertised_address(context, &candidate).await;
     let _guard = context.change_lock.lock().await;
     let cluster_view = cluster_view(context, consensus);
     let retired = context.is_retired(candidate.id);
@@ -162,6 +164,7 @@ pub(crate) async fn add_learner(
     if cluster_view.check_join(&candidate, level, retired)? {
         return Ok(format!("{name} ({id}) is already a member"));
     }
+    address_check?;
     if cluster_view.membership.voters.len() > 1 {
         return Err(AdminError::retryable(
             "another membership change is in progress",
@@ -177,6 +180,18 @@ async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
     let cluster = context
         .cluster()
         .ok_or_else(|| AdminError::retryable("this node is not bound to a cluster"))?;
+    let describe = |error| invitation_error(context, address, error);
+    let invitee = hello(context, address).await.map_err(describe)?;
+    // A node with a log refuses the invitation, with a better reason. A node of 0.8.0 does not tell
+    // its address, so only `add_learner` can check it.
+    if !invitee.has_log && !invitee.address.is_empty() {
+        let candidate = Member {
+            id: NodeId(invitee.from),
+            name: invitee.name,
+            address: invitee.address,
+        };
+        check_advertised_address(context, &candidate).await?;
+    }
     // The invited node can send its request to any of these members, which forwards it to the
     // leader.
     let via: Vec<String> = context
@@ -196,26 +211,7 @@ async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
         TRANSFER_TIMEOUT,
         |mut peer| async move { peer.invite(request).await },
     );
-    let pb::InviteReply { node, name, error } = match call.await {
-        Ok(reply) => reply,
-        Err(CallError::Failed(status)) if is_not_admitted(&status) => {
-            return Err(AdminError::retryable(format!(
-                "the node at {address} has not found this cluster at the addresses in its initial_members or join; \
-                 correct them, or run `trellis member trust {}` on that node",
-                context.address
-            )));
-        }
-        Err(CallError::Failed(status)) => {
-            return Err(AdminError::retryable(format!(
-                "no waiting node responds at {address}: {}; expected its peer address (peer_address or peer_listen, \
-                 port 11301 by default)",
-                describe_rpc_error(&status)
-            )));
-        }
-        Err(CallError::TimedOut) => {
-            return Err(AdminError::retryable(format!("{address} does not respond")));
-        }
-    };
+    let pb::InviteReply { node, name, error } = call.await.map_err(describe)?;
     if let Some(reason) = error {
         return Err(AdminError::permanent(reason));
     }
@@ -223,6 +219,46 @@ async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
     // request until it is admitted.
     trust(context, address).await?;
     Ok(format!("invited {name} ({}) to join", NodeId(node)))
+}
+
+/// Explains why a call to the node that is to be invited has failed.
+fn invitation_error(context: &ClusterContext, address: &str, error: CallError) -> AdminError {
+    AdminError::retryable(match error {
+        CallError::Failed(status) if is_not_admitted(&status) => format!(
+            "the node at {address} has not found this cluster at the addresses in its initial_members or join; \
+             correct them, or run `trellis member trust {}` on that node",
+            context.address
+        ),
+        CallError::Failed(status) => format!(
+            "no waiting node responds at {address}: {}; expected its peer address (peer_address or peer_listen, \
+             port 11301 by default)",
+            describe_rpc_error(&status)
+        ),
+        CallError::TimedOut => format!("{address} does not respond"),
+    })
+}
+
+/// Checks that `candidate` responds at the address that the membership would store. Otherwise it
+/// would never receive an entry. The node ID decides, because a node can have several addresses.
+async fn check_advertised_address(
+    context: &ClusterContext,
+    candidate: &Member,
+) -> Result<(), AdminError> {
+    let Member { id, name, address } = candidate;
+    let finding = match hello(context, address).await {
+        Ok(reply) if reply.from == id.0 => return Ok(()),
+        Ok(reply) => format!(
+            "another node, {} ({}), responds",
+            reply.name,
+            NodeId(reply.from)
+        ),
+        Err(error) => format!("no node responds ({error})"),
+    };
+    // The name of a new pod may not resolve yet, or may still resolve to its predecessor.
+    Err(AdminError::retryable(format!(
+        "{name} advertises the address {address}, where {finding}; if that address is wrong, correct peer_address \
+         on {name}, or its own entry in initial_members if peer_address is not set, and restart it"
+    )))
 }
 
 /// Takes the next step of a removal: drains the member if it is reachable, and then removes it. The

@@ -270,6 +270,33 @@ async fn an_empty_node_that_lists_no_other_is_invited_only_after_member_trust() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn member_add_refuses_a_node_that_does_not_respond_at_the_address_that_it_advertises() {
+    let hosts = Cluster::new(&["n1", "n2", "n3", "dead"]);
+    let first = start(&hosts, "n1", &[]).await;
+    wait_ready(&first).await;
+    for (name, owner, finding) in [("n2", "dead", "no node"), ("n3", "n1", "another node, n1")] {
+        let advertised = hosts.address(owner);
+        let joining = start_with(&hosts, name, Arc::default(), |settings| {
+            settings.address.clone_from(&advertised);
+            settings.join = vec![hosts.address("n1")];
+        })
+        .await;
+        wait_until(&joining, async || {
+            let reason = joining.cluster().status().waits_for;
+            reason.is_some_and(|reason| reason.contains("has not admitted this node"))
+        })
+        .await;
+
+        let refusal = first.cluster().add_member(&hosts.address(name)).await;
+        let reason = refusal.expect_err("a refusal").reason;
+        let cause = format!("{name} advertises the address {advertised}, where {finding}");
+        assert!(reason.starts_with(&cause), "{reason}");
+        assert!(reason.contains("initial_members"), "{reason}");
+        assert_eq!(first.cluster().status().members.len(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pod_that_is_no_member_is_resolved_afresh_when_an_unknown_node_calls() {
     let hosts = Cluster::new(&["q-0"]);
     let network = Arc::new(Loopback::default());

@@ -71,7 +71,9 @@ fn member_add_invites_a_node_that_waits() {
         reason.contains("waiting for absent to form").then_some(())
     });
     assert_eq!(cluster.status("n1").members.len(), 1);
-    let invited = cluster.block_on("n1", members.add_member(&address));
+    // The operator need not use the address that the node advertises.
+    let alias = address.replace("127.0.0.1", "localhost");
+    let invited = cluster.block_on("n1", members.add_member(&alias));
     assert!(invited.is_ok(), "{invited:?}");
     cluster.wait_ready(&["n1", "n2"]);
     cluster.wait("n2 votes", |cluster| {
@@ -79,6 +81,27 @@ fn member_add_invites_a_node_that_waits() {
         let n2 = members.iter().find(|member| member.name == "n2")?;
         n2.voter.then_some(())
     });
+}
+
+#[test]
+fn a_node_joins_only_if_it_responds_at_the_address_that_it_advertises() {
+    let mut cluster = Cluster::with_timers(&["n1"], Timers::Tolerant);
+    cluster.start("n1");
+    cluster.wait_ready(&["n1"]);
+    cluster.add_joining_host("n2", &["n1"]);
+    cluster.move_listener("n2");
+    cluster.start("n2");
+    let cause = format!("n2 advertises the address {}", cluster.address("n2"));
+    cluster.wait("n2 is refused", |cluster| {
+        let reason = cluster.status("n2").waits_for?;
+        reason.contains(&cause).then_some(())
+    });
+    assert_eq!(cluster.status("n1").members.len(), 1);
+
+    cluster.kill("n2");
+    cluster.advertise_listener("n2");
+    cluster.start("n2");
+    cluster.wait_ready(&["n1", "n2"]);
 }
 
 #[test]
