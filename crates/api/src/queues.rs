@@ -5,7 +5,7 @@ use trellis_types::GroupId;
 use utoipa::{IntoParams, ToSchema};
 
 use crate::{
-    consumer::{Consumer, NewConsumer},
+    consumer::{Consumer, ConsumerKind, NewConsumer},
     fields::{integer, present},
     from_body::BodySample,
     lenient::{object, present_object},
@@ -171,7 +171,8 @@ pub enum Sort {
 /// A page of queues.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Queues {
-    /// Totals of all queues that the token may read, not only of this page.
+    /// Totals of all queues that the token may read, not only of this page. In a shard with more
+    /// than 1,000 queues and tubes, those of a request with `cursor` may be up to 2 s old.
     pub totals: QueueTotals,
     /// The events in all queues and plain tubes that the token may read, over time. Present if the
     /// query has `range`.
@@ -225,6 +226,14 @@ pub struct QueueSummary {
     pub name: String,
     /// False for a plain tube, which does not count `failed_jobs`.
     pub managed: bool,
+    /// How its messages are delivered. Omitted for a plain tube.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = ConsumerKind, required = false)]
+    pub consumer_kind: Option<ConsumerKind>,
+    /// The name of its dead-letter queue. Omitted if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub dead_letter_queue: Option<String>,
     /// Whether it keeps history. If not, `failed_jobs` is 0 even if jobs have failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = bool, required = false)]

@@ -31,6 +31,7 @@ use crate::{
     history::cache::ScanCache,
     overload::Overload,
     pool::{Pool, Slot, Work},
+    queues::totals::RecentTotals,
     visibility::Visibility,
 };
 
@@ -68,6 +69,7 @@ struct Shared {
     connections: Budget,
     pool: Pool,
     scan_cache: ScanCache,
+    recent_totals: RecentTotals,
     price_per_million: Option<f64>,
     /// When the latest successful [`LocalQueues::catch_up_shared`] started its round trip.
     last_catch_up: Mutex<Option<Instant>>,
@@ -132,6 +134,7 @@ impl LocalQueues {
             connections: Budget::new(capacity.connections - capacity.connections / 8),
             pool: Pool::new(capacity),
             scan_cache: ScanCache::new(capacity),
+            recent_totals: RecentTotals::default(),
             last_catch_up: Mutex::default(),
         });
         Self {
@@ -180,6 +183,10 @@ impl LocalQueues {
 
     pub(crate) fn scan_cache(&self) -> &ScanCache {
         &self.shared.scan_cache
+    }
+
+    pub(crate) fn recent_totals(&self) -> &RecentTotals {
+        &self.shared.recent_totals
     }
 
     /// Waits until this node's storage has caught up, and it is this client's turn for bulk work.

@@ -11,7 +11,9 @@ use serde_json::json;
 use trellis_api::RawRequest;
 use trellis_node::Node;
 use trellis_service::{Caller, GROUP_TIMEOUT, query_other_groups};
-use trellis_service::{QueueFilter, QueueOrder, QueuePage, add_statuses, list_page};
+use trellis_service::{
+    QueueFilter, QueueOrder, QueuePage, TubeScope, add_statuses, count_totals, list_page,
+};
 use trellis_types::GroupId;
 
 use super::state::AdminState;
@@ -101,14 +103,18 @@ async fn list(
             tokio::join!(data_plane.unused_tubes(None), data_plane.count_workers());
         let node = node.clone();
         let reading = tokio::task::spawn_blocking(move || {
+            let scope = TubeScope {
+                visible: None,
+                unused: &unused,
+            };
             let filter = QueueFilter {
                 prefix: &params.prefix,
                 after: &params.cursor,
-                visible: None,
-                unused: &unused,
+                scope,
                 retain: None,
             };
-            let mut page = list_page(&node, filter, order, limit);
+            let totals = count_totals(&node, scope).unwrap_or_default();
+            let mut page = list_page(&node, filter, order, limit, totals);
             add_statuses(&node, &census, &Caller::node(), &mut page.queues);
             page
         });

@@ -44,7 +44,7 @@ impl Machine {
             ),
             (
                 "the names differ from the tubes",
-                self.tube_ids == rebuilt.tube_ids,
+                self.tube_ids == rebuilt.tube_ids && self.tube_names == rebuilt.tube_names,
             ),
             (
                 "the sets of queues differ from the tubes",

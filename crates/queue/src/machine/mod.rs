@@ -71,6 +71,8 @@ pub struct Machine {
     trailers: BTreeMap<JobId, u32>,
     tubes: Tubes,
     tube_ids: NameMap<TubeId>,
+    /// The names of all tubes, for lists. `tube_ids` is sorted by hash.
+    tube_names: BTreeSet<TubeName>,
     /// The highest epoch that each node has ever opened, so that no epoch is opened twice.
     highest_epochs: BTreeMap<NodeId, Epoch>,
     /// The open incarnations. A node has at most one, with its highest epoch.
@@ -152,6 +154,7 @@ impl Machine {
             trailers: BTreeMap::new(),
             tubes: Tubes::default(),
             tube_ids: NameMap::default(),
+            tube_names: BTreeSet::new(),
             highest_epochs: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             resumable: ResumableTable::default(),

@@ -318,6 +318,15 @@ impl Caller {
                 .is_ok_and(|token| token.permissions.allows(permission))
     }
 
+    /// Returns the names and prefixes of the queues that the caller may read.
+    pub(crate) fn readable(&self) -> Vec<String> {
+        match &self.token {
+            _ if self.is_trusted => vec!["*".to_owned()],
+            Ok(token) => token.permissions.patterns(Access::Read).collect(),
+            Err(_) => Vec::new(),
+        }
+    }
+
     /// As [`Self::may`], but explains and logs a refusal.
     pub fn check(&self, permission: Permission<'_>) -> Result<(), PermissionError> {
         if self.may(permission) {

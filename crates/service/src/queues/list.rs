@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{QueueFilter, QueueOrder, QueuePage, list_page, pool::Work};
+use crate::{QueueFilter, QueueOrder, QueuePage, TubeScope, count_totals, list_page, pool::Work};
 use trellis_api::{
     Problem, Request,
     fields::check_range,
@@ -13,7 +13,7 @@ use trellis_api::{
 };
 use trellis_types::TubeName;
 
-use super::status::add_statuses;
+use super::{status::add_statuses, totals::PageRequest};
 use crate::{context::Context, routing::fan_out::GROUP_TIMEOUT, stats::series};
 
 const LIMIT_MAX: u32 = 100;
@@ -42,6 +42,7 @@ pub(crate) async fn list(
             tokio::join!(data_plane.unused_tubes(None), data_plane.count_workers());
         let node = node.clone();
         let caller = cx.caller.clone();
+        let local = cx.local.clone();
         let reading = cx.local.slot(Work::Page).await?.run(move |_slot| {
             let may_read = |queue: &str| caller.may(Permission::Queue(Access::Read, queue));
             let reported = node.data_plane().tubes_with_refused_reports();
@@ -60,14 +61,28 @@ pub(crate) async fn list(
                     queues.retain(needs_attention);
                 }
             };
+            let scope = TubeScope {
+                visible: (!may_read("*")).then_some(&may_read as &dyn Fn(&str) -> bool),
+                unused: &unused,
+            };
+            let group_tubes = node
+                .cluster()
+                .with_machine(|machine| machine.server().tubes);
+            let request = PageRequest {
+                readable: caller.readable(),
+                is_first: query.cursor.is_empty(),
+                group_tubes: group_tubes.unwrap_or_default(),
+            };
+            let totals = local
+                .recent_totals()
+                .get_or_count(&request, || count_totals(&node, scope));
             let filter = QueueFilter {
                 prefix: &query.prefix,
                 after: &query.cursor,
-                visible: (!may_read("*")).then_some(&may_read as &dyn Fn(&str) -> bool),
-                unused: &unused,
+                scope,
                 retain: Some(&retain),
             };
-            let mut page = list_page(&node, filter, order, limit);
+            let mut page = list_page(&node, filter, order, limit, totals.unwrap_or_default());
             if !query.needs_attention {
                 add_statuses(&node, &census, &caller, &mut page.queues);
             }

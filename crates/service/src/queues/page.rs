@@ -4,11 +4,12 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use trellis_api::queues::{QueueSummary, QueueTotals};
-use trellis_node::{ClusterHandle, Node, UnusedTubes};
-use trellis_queue::{Machine, TubeCursor, TubeView};
+use trellis_node::Node;
+use trellis_push::Annotations;
+use trellis_queue::{Machine, TubeCursor};
 use trellis_types::{Timestamp, TubeName, limits};
 
-use super::status::last_failure;
+use super::{render::consumer_kind, scope::TubeScope, status::last_failure, totals::add_totals};
 use crate::{calendar::Calendar, history::render::coverage};
 
 /// The order in which tubes are listed.
@@ -59,34 +60,6 @@ impl QueueOrder {
     }
 }
 
-fn add_totals(totals: &mut QueueTotals, other: &QueueTotals) {
-    totals.queues += other.queues;
-    totals.ready += other.ready;
-    totals.delayed += other.delayed;
-    totals.in_flight += other.in_flight;
-    totals.buried += other.buried;
-    totals.waiting += other.waiting;
-    totals.failed_jobs += other.failed_jobs;
-    totals.expired_failed_jobs += other.expired_failed_jobs;
-    totals.sent += other.sent;
-    totals.ready_dead_letters += other.ready_dead_letters;
-}
-
-fn totals_of(machine: &Machine, view: &TubeView) -> QueueTotals {
-    QueueTotals {
-        queues: 1,
-        ready: view.ready,
-        delayed: view.delayed,
-        in_flight: view.reserved,
-        buried: view.buried,
-        waiting: view.waiting,
-        sent: view.total_jobs,
-        failed_jobs: machine.failed_jobs(&view.name, Timestamp(0)),
-        expired_failed_jobs: machine.failed_job_counters(&view.name).undismissed(),
-        ready_dead_letters: machine.dead_letter_counts(&view.name).ready,
-    }
-}
-
 /// One page of the list of tubes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct QueuePage {
@@ -123,160 +96,165 @@ pub struct QueueFilter<'a> {
     pub prefix: &'a str,
     /// Only names that sort after this one are listed.
     pub after: &'a str,
-    /// Returns whether the caller may see a tube. Hidden tubes are also left out of the totals.
-    /// `None` allows all tubes.
-    pub visible: Option<&'a dyn Fn(&str) -> bool>,
-    /// The tubes that beanstalkd would have removed. They are neither listed nor counted.
-    pub unused: &'a UnusedTubes,
+    /// Only these tubes are listed.
+    pub scope: TubeScope<'a>,
     /// A further filter, which is called while the state machine is not locked.
     pub retain: Option<RetainFn<'a>>,
 }
 
 impl QueueFilter<'_> {
-    fn is_visible(&self, tube: &TubeName) -> bool {
-        self.visible.is_none_or(|visible| visible(tube.as_str()))
-    }
-
     fn matches(&self, tube: &TubeName) -> bool {
         tube.as_str().starts_with(self.prefix)
             && tube.as_str() > self.after
-            && self.is_visible(tube)
+            && self.scope.is_visible(tube)
     }
 }
 
-/// Lists up to `limit` matching tubes from this node's applied state. With many tubes it blocks for
-/// several milliseconds.
+/// Lists up to `limit` matching tubes from this node's applied state, with the given `totals`.
+///
+/// A list by name stops when the page is full. Any other order visits all tubes, oldest first, and
+/// with many tubes blocks for several milliseconds.
 pub fn list_page(
     node: &Node,
     filter: QueueFilter<'_>,
     order: QueueOrder,
     limit: usize,
+    totals: QueueTotals,
 ) -> QueuePage {
     let cluster = node.cluster();
     let now = node.data_plane().cluster_time().unwrap_or_default();
-    let calendar = Calendar::at(node.data_plane(), now);
+    let mut scan = Scan {
+        filter,
+        order,
+        calendar: Calendar::at(node.data_plane(), now),
+        vanished: node.data_plane().tubes_with_refused_reports(),
+    };
     let mut queues: Vec<QueueSummary> = Vec::new();
     let mut has_more = false;
-    let mut scanned = ScanTotals {
-        vanished: node.data_plane().tubes_with_refused_reports(),
-        ..ScanTotals::default()
-    };
-    let mut next = Some(TubeCursor::default());
+    let mut next = Some(match order {
+        QueueOrder::Name => Position::AfterName {
+            name: filter.after.to_owned(),
+            count: limit + 1,
+        },
+        _ => Position::ByAge(TubeCursor::default()),
+    });
     while let Some(start) = next {
         let mut found;
-        (found, next) =
-            scan(cluster, start, filter, order, calendar, &mut scanned).unwrap_or_default();
-        if next.is_none() {
-            scanned.vanished.retain(|tube| filter.is_visible(tube));
-            scanned.totals.queues += scanned.vanished.len() as u64;
-            let vanished = scanned.vanished.iter().filter(|tube| filter.matches(tube));
-            found.extend(vanished.map(|tube| QueueSummary {
-                name: tube.to_string(),
-                keeps_history: Some(false),
-                ..QueueSummary::default()
-            }));
-        }
+        (found, next) = cluster
+            .with_machine(|machine| scan.read(machine, &start))
+            .unwrap_or_default();
         if let Some(retain) = filter.retain {
             retain(&mut found);
         }
         queues.append(&mut found);
+        if order == QueueOrder::Name && queues.len() > limit {
+            break;
+        }
         order.sort(&mut queues);
         has_more |= queues.len() > limit;
         queues.truncate(limit);
     }
-    if !order.needs_failures() {
-        let add_failures = |machine: &Machine| {
-            let page = queues.drain(..);
-            page.map(|queue| with_failures(machine, queue, calendar))
-                .collect()
-        };
-        queues = cluster.with_machine(add_failures).unwrap_or_default();
+    // If the scan has stopped early, these include tubes that it has not reached. Those sort after
+    // the end of the page.
+    let mut vanished = scan.summarize_vanished();
+    if let Some(retain) = filter.retain {
+        retain(&mut vanished);
     }
-    let next = queues.last().map(|last| last.name.clone());
-    let cluster_totals = |machine: &Machine| {
-        let cluster_totals = totals(machine);
-        let queues = cluster_totals.queues.saturating_sub(scanned.skipped_tubes);
-        QueueTotals {
-            queues: queues + scanned.vanished.len() as u64,
-            ..cluster_totals
-        }
+    queues.append(&mut vanished);
+    order.sort(&mut queues);
+    has_more |= queues.len() > limit;
+    queues.truncate(limit);
+
+    let add_details = |machine: &Machine| {
+        let page = queues.drain(..).map(|mut queue| {
+            if !order.needs_failures() {
+                queue = with_failures(machine, queue, scan.calendar);
+            }
+            with_settings(machine, queue)
+        });
+        page.collect()
     };
+    queues = cluster.with_machine(add_details).unwrap_or_default();
+    let next = queues.last().map(|last| last.name.clone());
     QueuePage {
-        totals: match filter.visible {
-            None => cluster.with_machine(cluster_totals).unwrap_or_default(),
-            Some(_) => scanned.totals,
-        },
+        totals,
         next: next.filter(|_| has_more && order == QueueOrder::Name),
         queues,
     }
 }
 
-/// The counts that accumulate over the scans of one listing.
-#[derive(Default)]
-struct ScanTotals {
-    /// The totals of the visible tubes. They are computed only if the filter has a `visible`
-    /// predicate.
-    totals: QueueTotals,
-    /// The number of tubes that are unused, or that another group lists.
-    skipped_tubes: u64,
-    /// The tubes that have refused a failure report, and that no scan has found. They are listed as
+/// Where the next read of a [`Scan`] starts.
+enum Position {
+    /// Read `count` tubes by name. The count doubles with each read, so that a filter that rejects
+    /// most tubes needs few reads.
+    AfterName {
+        name: String,
+        count: usize,
+    },
+    ByAge(TubeCursor),
+}
+
+/// The reads of one listing. The state machine is released between them.
+struct Scan<'a> {
+    filter: QueueFilter<'a>,
+    order: QueueOrder,
+    calendar: Calendar,
+    /// The tubes that have refused a failure report, and that no read has found. They are listed as
     /// empty, because they need attention.
     vanished: BTreeSet<TubeName>,
 }
 
-/// Scans one page of tubes from `start` on, and updates `scanned`. Returns those that match, and
-/// the start of the next page.
-fn scan(
-    cluster: &ClusterHandle,
-    start: TubeCursor,
-    filter: QueueFilter<'_>,
-    order: QueueOrder,
-    calendar: Calendar,
-    scanned: &mut ScanTotals,
-) -> Option<(Vec<QueueSummary>, Option<TubeCursor>)> {
-    cluster.with_machine(|machine| {
-        let now = calendar.now.max(machine.now());
-        let (tubes, next) = machine.tube_page(start, limits::TUBES_PER_READ);
+impl Scan<'_> {
+    /// Reads some tubes from `start` on. Returns those that match, and the start of the next read.
+    fn read(
+        &mut self,
+        machine: &Machine,
+        start: &Position,
+    ) -> (Vec<QueueSummary>, Option<Position>) {
+        let filter = self.filter;
+        let (tubes, next) = match start {
+            Position::AfterName { name, count } => {
+                let tubes = machine.tubes_by_name(filter.prefix, name);
+                let tubes: Vec<_> = tubes.take(*count).collect();
+                let next = tubes.get(count - 1).map(|last| Position::AfterName {
+                    name: last.to_string(),
+                    count: limits::TUBES_PER_READ.min(count * 2),
+                });
+                (tubes, next)
+            }
+            Position::ByAge(cursor) => {
+                let (tubes, next) = machine.tube_page(*cursor, limits::TUBES_PER_READ);
+                (tubes, next.map(Position::ByAge))
+            }
+        };
+        let now = self.calendar.now.max(machine.now());
         let mut summaries = Vec::new();
         for tube in tubes {
-            if belongs_to_other_group(machine, tube) || filter.unused.hides(machine, tube) {
-                scanned.skipped_tubes += 1;
-                continue;
-            }
-            scanned.vanished.remove(tube);
-            if filter.visible.is_some()
-                && filter.is_visible(tube)
-                && let Some(view) = machine.tube(tube, now)
+            if filter.matches(tube)
+                && filter.scope.is_listed(machine, tube)
+                && let Some(mut queue) = summarize(machine, tube, now)
             {
-                add_totals(&mut scanned.totals, &totals_of(machine, &view));
-            }
-            let queue = filter.matches(tube).then(|| summarize(machine, tube, now));
-            let queue = queue.flatten().map(|queue| {
-                if order.needs_failures() {
-                    with_failures(machine, queue, calendar)
-                } else {
-                    queue
+                self.vanished.remove(tube);
+                if self.order.needs_failures() {
+                    queue = with_failures(machine, queue, self.calendar);
                 }
-            });
-            summaries.extend(queue);
+                summaries.push(queue);
+            }
         }
         (summaries, next)
-    })
-}
+    }
 
-/// Whether another group owns the tube and this group has none of its jobs. The tube then exists
-/// here only because clients refer to it.
-fn belongs_to_other_group(machine: &Machine, tube: &TubeName) -> bool {
-    let Some(table) = machine.routing() else {
-        return false;
-    };
-    let has_jobs = || {
-        let view = machine.tube(tube, machine.now());
-        view.is_some_and(|counts| {
-            counts.ready + counts.delayed + counts.reserved + counts.buried > 0
-        })
-    };
-    table.owner(tube) != machine.group() && !has_jobs()
+    fn summarize_vanished(&self) -> Vec<QueueSummary> {
+        self.vanished
+            .iter()
+            .filter(|tube| self.filter.matches(tube))
+            .map(|tube| QueueSummary {
+                name: tube.to_string(),
+                keeps_history: Some(false),
+                ..QueueSummary::default()
+            })
+            .collect()
+    }
 }
 
 fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<QueueSummary> {
@@ -285,6 +263,8 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
     Some(QueueSummary {
         name: view.name.as_str().to_owned(),
         managed: machine.is_queue(tube),
+        consumer_kind: None,
+        dead_letter_queue: None,
         keeps_history: Some(machine.history(tube).is_some()),
         ready: view.ready,
         delayed: view.delayed,
@@ -333,23 +313,18 @@ fn with_failures(machine: &Machine, mut queue: QueueSummary, calendar: Calendar)
     queue
 }
 
-fn totals(machine: &Machine) -> QueueTotals {
-    let server = machine.server();
-    QueueTotals {
-        queues: server.tubes,
-        ready: server.ready,
-        delayed: server.delayed,
-        in_flight: server.reserved,
-        buried: server.buried,
-        waiting: server.waiting,
-        sent: server.total_jobs,
-        failed_jobs: machine
-            .queues_with_failures()
-            .map(|queue| machine.failed_jobs(queue, Timestamp(0)))
-            .sum(),
-        expired_failed_jobs: machine.expired_failed_jobs(),
-        ready_dead_letters: machine.ready_dead_letters(),
+/// Fills in the settings of a managed queue. That parses its annotations, so it is done only for
+/// queues that are returned.
+fn with_settings(machine: &Machine, mut queue: QueueSummary) -> QueueSummary {
+    if let Ok(name) = TubeName::parse(queue.name.as_bytes())
+        && let Some((config, _)) = machine.settings(&name)
+    {
+        let kind = Annotations::consumer_kind(&config.annotations);
+        queue.consumer_kind = Some(consumer_kind(kind));
+        let dead_letter_queue = config.policy.dead_letter_queue.as_ref();
+        queue.dead_letter_queue = dead_letter_queue.map(TubeName::to_string);
     }
+    queue
 }
 
 #[cfg(test)]

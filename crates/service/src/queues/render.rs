@@ -98,11 +98,7 @@ pub(crate) async fn queue(
 pub(crate) fn consumer(annotations: &[u8], version: u64) -> Option<Consumer> {
     let consumer = Annotations::read(annotations).consumer?;
     Some(Consumer {
-        kind: match consumer.kind {
-            DeliveryKind::Url => ConsumerKind::Url,
-            DeliveryKind::Function => ConsumerKind::Function,
-            DeliveryKind::Pull | DeliveryKind::Unknown => ConsumerKind::Pull,
-        },
+        kind: consumer_kind(consumer.kind),
         version: Some(version),
         outage_grace_s: (consumer.kind == DeliveryKind::Url).then(|| consumer.outage_grace()),
         headers: consumer.headers.names(),
@@ -113,4 +109,12 @@ pub(crate) fn consumer(annotations: &[u8], version: u64) -> Option<Consumer> {
         rests_s: None,
         secret: None,
     })
+}
+
+pub(super) fn consumer_kind(kind: DeliveryKind) -> ConsumerKind {
+    match kind {
+        DeliveryKind::Url => ConsumerKind::Url,
+        DeliveryKind::Function => ConsumerKind::Function,
+        DeliveryKind::Pull | DeliveryKind::Unknown => ConsumerKind::Pull,
+    }
 }

@@ -57,16 +57,11 @@ async fn list_local(
     let push = local.push()?;
     let now = push.unix_time();
     let found = local.read_page(move |replica| {
-        let all = replica.machine.documents(DocumentKind::Schedule);
-        let mut names: Vec<_> = all
-            .map(|document| (&document.name, &document.value))
-            .collect();
-        names.sort_unstable();
-        let rest = names
-            .into_iter()
-            .skip_while(|(name, _)| **name <= query.cursor);
-        let page = rest.take(limit + 1);
-        page.map(|(name, value)| (name.clone(), value.clone()))
+        replica
+            .machine
+            .documents_by_name(DocumentKind::Schedule, &query.cursor)
+            .take(limit + 1)
+            .map(|document| (document.name.clone(), document.value.clone()))
             .collect::<Vec<_>>()
     });
     let found = found.await?;

@@ -3,10 +3,13 @@
 
 use std::{cell::RefCell, cmp::Reverse, collections::BTreeMap};
 
-use trellis_api::{queues::QueueSummary, status::QueueCondition};
+use trellis_api::{
+    queues::{QueueSummary, QueueTotals},
+    status::QueueCondition,
+};
 use trellis_node::{Node, UnusedTubes, WorkerCensus};
 
-use crate::{QueueFilter, QueueOrder, list_page};
+use crate::{QueueFilter, QueueOrder, TubeScope, list_page, queues::totals::jobs_of_group};
 use trellis_push::{OutgoingMode, Push, Schedule};
 use trellis_queue::managed::DocumentKind;
 
@@ -68,11 +71,18 @@ impl QueueHealth {
         let filter = QueueFilter {
             prefix: "",
             after: "",
-            visible: None,
-            unused: &UnusedTubes::default(),
+            scope: TubeScope {
+                visible: None,
+                unused: &UnusedTubes::default(),
+            },
             retain: Some(&consume),
         };
-        let totals = list_page(node, filter, QueueOrder::Name, 0).totals;
+        // This order visits the oldest queues first, so that the same ones are named each time.
+        list_page(node, filter, QueueOrder::Backlog, 0, QueueTotals::default());
+        let totals = node
+            .cluster()
+            .with_machine(jobs_of_group)
+            .unwrap_or_default();
         let documents = node.data_plane().with_machine(|machine| {
             let documents = machine.documents(DocumentKind::Schedule);
             documents

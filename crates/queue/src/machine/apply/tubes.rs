@@ -57,6 +57,7 @@ impl Machine {
         self.meta.next_tube = id.0.saturating_add(1);
         self.mark_dirty(Key::Tube(id));
         self.tube_ids.insert(name.clone(), id);
+        self.tube_names.insert(name.clone());
         self.tubes.insert(id, Tube::new(name));
         id
     }
@@ -70,6 +71,7 @@ impl Machine {
         self.mark_dirty(Key::Tube(id));
         if let Some(tube) = self.tubes.remove(id) {
             self.tube_ids.remove(&tube.name);
+            self.tube_names.remove(&tube.name);
             self.timers.pauses.remove(&(tube.pause_until, id));
             if tube.total_jobs > 0 || tube.deletes > 0 {
                 self.report.removed_tubes.push(tube.row(id));

@@ -105,6 +105,7 @@ impl Loader {
             self.machine.tube_ids.insert(row.name.clone(), id).is_none(),
             || format!("two tubes have the name {}", row.name),
         )?;
+        self.machine.tube_names.insert(row.name.clone());
         Ok(self.machine.tubes.insert(id, Tube::from_row(row)))
     }
 
@@ -234,6 +235,7 @@ impl Loader {
         }
         let id = TubeId(1);
         self.machine.tube_ids.insert(name.clone(), id);
+        self.machine.tube_names.insert(name.clone());
         ensure(self.machine.tubes.insert(id, Tube::new(name)), || {
             "the tube default is missing".to_owned()
         })

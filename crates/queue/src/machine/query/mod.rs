@@ -160,6 +160,21 @@ impl Machine {
         self.tubes.values().map(|tube| &tube.name)
     }
 
+    /// Returns the names that start with `prefix` and sort after `after`, in sorted order.
+    pub fn tubes_by_name<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &str,
+    ) -> impl Iterator<Item = &'a TubeName> + use<'a> {
+        let start = if prefix > after {
+            Bound::Included(prefix)
+        } else {
+            Bound::Excluded(after)
+        };
+        let names = self.tube_names.range::<str, _>((start, Bound::Unbounded));
+        names.take_while(move |name| name.as_str().starts_with(prefix))
+    }
+
     /// Returns the names of up to `limit` tubes from `cursor` on, and the cursor of the next page.
     pub fn tube_page(
         &self,

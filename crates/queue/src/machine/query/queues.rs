@@ -151,6 +151,15 @@ impl Machine {
         self.documents.get(self.documents.find(kind, name)?)
     }
 
+    /// Returns the documents of a kind whose names sort after `after`, in sorted order.
+    pub fn documents_by_name<'a>(
+        &'a self,
+        kind: DocumentKind,
+        after: &str,
+    ) -> impl Iterator<Item = &'a Document> + use<'a> {
+        self.documents.after(kind, after)
+    }
+
     /// Returns all documents of a kind, oldest first.
     pub fn documents(&self, kind: DocumentKind) -> impl Iterator<Item = &Document> + '_ {
         self.documents

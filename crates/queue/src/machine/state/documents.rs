@@ -1,6 +1,6 @@
 //! The table of documents (design 16.6).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Bound};
 
 use crate::managed::{Document, DocumentId, DocumentKind};
 
@@ -22,6 +22,19 @@ impl DocumentTable {
 
     pub(crate) fn find(&self, kind: DocumentKind, name: &str) -> Option<DocumentId> {
         self.by_name.get(&(kind, name.to_owned())).copied()
+    }
+
+    /// Iterates by name over the documents of a kind whose names sort after `name`.
+    pub(crate) fn after<'a>(
+        &'a self,
+        kind: DocumentKind,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Document> + use<'a> {
+        let start = Bound::Excluded((kind, name.to_owned()));
+        self.by_name
+            .range((start, Bound::Unbounded))
+            .take_while(move |((other, _), _)| *other == kind)
+            .filter_map(|(_, id)| self.by_id.get(id))
     }
 
     /// Returns false if the ID, or the name within its kind, was already in use.
