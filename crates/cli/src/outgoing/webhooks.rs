@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use trellis_api::{
     Code, Operation as _,
     consumer::{Consumer, ConsumerKind, NewConsumer, Rotation},
+    queues::QueueSummary,
     routes::{DeleteConsumer, PutConsumer, RotateSecret, ShowQueue},
 };
 use trellis_types::shell_word;
@@ -128,9 +129,16 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
     // The consumers stay untyped, so that `--json` keeps the fields of later releases.
     let mut webhooks = Vec::new();
+    // A node of 0.8.0 does not list the kind, so each of its queues is asked.
+    let may_have_webhook = |queue: &QueueSummary| {
+        queue.managed
+            && queue
+                .consumer_kind
+                .is_none_or(|kind| kind == ConsumerKind::Url)
+    };
     for queue in all_queues(&client, "")?
         .into_iter()
-        .filter(|value| value.managed)
+        .filter(may_have_webhook)
     {
         let mut details: Value =
             match client.call(&ShowQueue::request(queue_name(&queue.name)?, ())) {

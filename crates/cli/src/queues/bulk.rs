@@ -143,7 +143,7 @@ pub(super) fn retry_delayed(
     let limit = subset.limit.map_or(usize::MAX, |limit| limit as usize);
     // A message that fails again during the listing appears twice.
     let (mut seen, mut scheduled) = (HashSet::new(), 0);
-    let targets = read_each(&client, queue, Scope::All, |name| {
+    let targets = read_each(&client, queue, Scope::Delayed, |name| {
         let mut query = MessageQuery {
             state: Some(MessageState::Delayed),
             filter: filter.clone(),

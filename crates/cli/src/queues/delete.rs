@@ -138,11 +138,16 @@ fn check_deletable(client: &Client, queue: &Queue) -> Result<(), Failure> {
         return Ok(());
     }
     for other in all_queues(client, "")? {
-        // A queue that cannot be read is left to the cluster's own check.
+        let mut dead_letter_queue = other.dead_letter_queue;
+        // A node of 0.8.0 lists no settings, not even the kind of consumer. A queue that cannot be
+        // read is left to the cluster's own check.
         if other.managed
+            && other.consumer_kind.is_none()
             && let Ok(Some(settings)) = client.settings(&other.name)
-            && settings.dead_letter_queue.as_ref() == Some(name)
         {
+            dead_letter_queue = settings.dead_letter_queue;
+        }
+        if dead_letter_queue.as_ref() == Some(name) {
             let reason = format!("{name} is the dead-letter queue of {} (in_use)", other.name);
             return Err(Failure::new(Exit::Failed, reason));
         }

@@ -130,7 +130,10 @@ pub(super) fn change_each<T>(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
     All,
+    Managed,
+    Delayed,
     InFlight,
+    History,
     FailedJobs,
 }
 
@@ -138,7 +141,10 @@ impl Scope {
     pub(super) fn includes(self, queue: &QueueSummary) -> bool {
         match self {
             Self::All => true,
+            Self::Managed => queue.managed,
+            Self::Delayed => queue.delayed > 0,
             Self::InFlight => queue.in_flight > 0,
+            Self::History => queue.keeps_history.unwrap_or(queue.managed),
             Self::FailedJobs => {
                 let is_counted = queue.counts_all_failed_jobs == Some(true)
                     || queue.keeps_history == Some(false);

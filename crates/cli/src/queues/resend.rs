@@ -88,7 +88,7 @@ fn resend_failed(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Res
     // Scripts read `already_resent` from the output. The service skips retried jobs without
     // counting them, so count them here.
     let mut already_resent = 0;
-    read_each(client, &args.queue, Scope::All, |queue| {
+    read_each(client, &args.queue, Scope::History, |queue| {
         for_each_match(client, queue.as_str(), query.clone(), |message| {
             let resolution = message.finished.and_then(|exit| exit.resolution);
             already_resent += u64::from(resolution == Some(Resolution::Retried));
@@ -101,7 +101,7 @@ fn resend_failed(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Res
 }
 
 fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Result<(), Failure> {
-    let found = read_each(client, &args.queue, Scope::All, |queue| {
+    let found = read_each(client, &args.queue, Scope::History, |queue| {
         Originals::find(client, queue, query)
     })?;
     let (mut tally, mut total, mut names) = (Tally::default(), 0, Vec::new());
