@@ -33,6 +33,7 @@ pub mod permissions;
 pub mod phrases;
 pub mod queues;
 mod raw;
+pub mod resend;
 pub mod routes;
 pub mod schedules;
 pub mod search;

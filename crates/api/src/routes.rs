@@ -28,6 +28,7 @@ use crate::{
     operation::{Operation, Placement, QueryParams as _, Route, Scope, Workload},
     queues::{DeleteQuery, Pause, Preview, ProposedChange, Queue, QueueQuery, Queues},
     raw::{Params, RawRequest},
+    resend::{Resend, ResentMessages},
     schedules::{
         DryRun, NewSchedule, QueueSchedules, Run, Schedule, ScheduleName, ScheduleQuery, Schedules,
     },
@@ -335,6 +336,18 @@ routes! {
         post "/v1/queues/{queue}/messages/{id}/resend", Admin on Queue at QueueOwner as Command;
         resend_message(tag = "messages", params(QueuePath, MessagePath, IdempotencyKey))
         200 (body = SentMessages)
+    }
+
+    /// Send several finished messages again
+    ///
+    /// Sends a copy of each message, as the request for a single message does. After a full key has
+    /// refused a copy, its later messages get the same error. After any other refusal by the queue,
+    /// all messages that were not yet tried do. With the idempotency key `KEY`, each message has the
+    /// key `KEY-ID`, such as `KEY-msg_7`.
+    ResendMessages(TubeName, (), Resend) -> ResentMessages {
+        post "/v1/queues/{queue}/resend", Admin on Queue at QueueOwner as BulkChange;
+        resend_messages(tag = "messages", params(QueuePath, IdempotencyKey), request_body = Resend)
+        200 (body = ResentMessages)
     }
 
     /// Send an edited copy of a message

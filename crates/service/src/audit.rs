@@ -10,6 +10,7 @@ use trellis_api::{
     copy::CopiedMessage,
     failed_jobs::FailedJobProgress,
     fields::{message_id, parse_id, parse_json},
+    resend::ResentMessages,
     routes::OperationId,
     send::{SendStatus, SentMessages},
     settings::ChangedSettings,
@@ -226,6 +227,10 @@ fn count_changed(source: CountSource, response: &[u8]) -> Option<u64> {
                     })
                     .count() as u64,
             )
+        }
+        CountSource::ResentMessages => {
+            let resent = parse_json::<ResentMessages>(response).ok()?.messages;
+            Some(resent.iter().filter(|copy| copy.id.is_some()).count() as u64)
         }
         CountSource::None | CountSource::Backlog => None,
     }

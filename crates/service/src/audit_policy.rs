@@ -34,6 +34,8 @@ pub(crate) enum CountSource {
     FailedJobProgress,
     /// The count is read from the response to a send request.
     SentMessages,
+    /// The count is read from the response to a resend of several messages.
+    ResentMessages,
 }
 
 impl AuditPolicy {
@@ -99,6 +101,7 @@ impl AuditPolicy {
             Id::ImportMessages | Id::ResendMessage => {
                 logged(LoggedFields::None, CountSource::SentMessages)
             }
+            Id::ResendMessages => logged(Only(&["ids"]), CountSource::ResentMessages),
             Id::ResumeQueue
             | Id::DeleteConsumer
             | Id::DeleteSchedule

@@ -55,6 +55,7 @@ pub(crate) fn execute<'a>(
         SearchMessages => history::search::search,
         ShowTimeline => history::timeline::show,
         ResendMessage => history::resend::resend,
+        ResendMessages => history::resend_batch::resend,
         CopyMessage => history::copy::copy,
         RetryFailedJobs => failed_jobs::actions::retry,
         DismissFailedJobs => failed_jobs::actions::dismiss,

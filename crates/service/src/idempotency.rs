@@ -18,22 +18,50 @@ pub(crate) fn request_id(
     let Some(header) = cx.raw.headers.get(IDEMPOTENCY_KEY) else {
         return Ok(None);
     };
-    let key = parse_key(header.as_bytes()).ok_or_else(|| {
+    let key = check_key(header.as_bytes())?;
+    Ok(Some(identify(cx, kind, header.as_bytes(), &key, content)))
+}
+
+/// Identifies one item of a batch. With the key `k`, the item `msg_7` is the same as a request of
+/// its own that has the key `k-msg_7` and the content `msg_7`.
+pub(crate) fn item_id(
+    cx: &Context<'_>,
+    kind: &str,
+    item: &str,
+) -> Result<Option<managed::IdempotencyKey>, Problem> {
+    let Some(header) = cx.raw.headers.get(IDEMPOTENCY_KEY) else {
+        return Ok(None);
+    };
+    let key = [check_key(header.as_bytes())?.as_slice(), item.as_bytes()].join(&b'-');
+    Ok(Some(identify(cx, kind, &key, &key, item.as_bytes())))
+}
+
+fn identify(
+    cx: &Context<'_>,
+    kind: &str,
+    header: &[u8],
+    key: &[u8],
+    content: &[u8],
+) -> managed::IdempotencyKey {
+    let scoped_hash = cx
+        .caller
+        .identity()
+        .map(|caller| hash(kind, &[caller.as_bytes(), key].join(&0)));
+    managed::IdempotencyKey {
+        hash: hash(kind, header),
+        scoped_hash,
+        fingerprint: hash("content", content)[0],
+    }
+}
+
+fn check_key(header: &[u8]) -> Result<Vec<u8>, Problem> {
+    parse_key(header).ok_or_else(|| {
         let max = limits::IDEMPOTENCY_KEY_BYTES_MAX;
         let detail = format!(
             "the key must have 1 to {max} printable ASCII characters, and quotes if it has spaces"
         );
         Problem::malformed("Idempotency-Key", detail)
-    })?;
-    let scoped_hash = cx
-        .caller
-        .identity()
-        .map(|caller| hash(kind, &[caller.as_bytes(), &key].join(&0)));
-    Ok(Some(managed::IdempotencyKey {
-        hash: hash(kind, header.as_bytes()),
-        scoped_hash,
-        fingerprint: hash("content", content)[0],
-    }))
+    })
 }
 
 /// Parses the key. It may be bare, or the quoted string of RFC 8941 that the header's specification

@@ -1,4 +1,4 @@
-//! Sends finished messages again, one by one.
+//! Sends finished messages again.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -10,10 +10,11 @@ use trellis_api::{
     history::{Coverage, RESENT_FROM, SearchQuery},
     messages::Message,
     phrases::KEY_LIMIT,
-    routes::ResendMessage,
+    resend::Resend,
+    routes::{ResendMessage, ResendMessages},
     send::SentMessages,
 };
-use trellis_types::{JobId, TubeName};
+use trellis_types::{JobId, TubeName, limits};
 
 use super::{search::for_each_match, tally::Tally};
 use crate::{
@@ -24,6 +25,10 @@ use crate::{
 
 /// The maximum number of keys listed in the error about keys that have reached their message limit.
 const NAMED_KEYS_MAX: usize = 20;
+
+/// The idempotency key of every batch. The cluster appends `-` and each message's ID, so that two
+/// concurrent commands send only one copy.
+const IDEMPOTENCY_KEY: &str = "resend";
 
 /// The messages that were not sent again because their keys are *full*, that is, at the limit
 /// `per_key.max_messages`.
@@ -147,35 +152,102 @@ impl Originals {
         tally: &mut Tally,
         full: &mut FullKeys,
     ) -> Result<(), ClientError> {
-        let mut refused_keys = HashSet::new();
-        for (job, key) in &self.jobs {
-            let (id, key) = (message_id(*job), key.as_deref());
-            // An earlier message with this key was refused. Skip this message even if the key has
-            // room by now, to keep the key's messages in order.
-            if key.is_some_and(|key| refused_keys.contains(key)) {
-                full.messages += 1;
-                continue;
-            }
-            // The idempotency key depends only on the message ID, so that two concurrent commands
-            // send only one copy.
-            match send_copy(client, queue, &id, Some(format!("resend-{id}"))) {
-                Ok(_) => tally.done += 1,
-                Err(error) if error.field() == Some(DEADLINE_FIELD) => tally.past_deadline += 1,
-                Err(error) if error.has_code(Code::NotKept) => tally.not_kept += 1,
-                Err(error) if is_key_full(&error) => {
-                    refused_keys.extend(key);
-                    let refused = FullKey {
-                        key: key.map(str::to_owned),
-                        jobs: 1,
-                        first_id: id,
-                    };
-                    full.add(queue, refused);
+        let mut progress = Progress {
+            queue,
+            tally,
+            full,
+            refused_keys: HashSet::new(),
+        };
+        let originals: Vec<_> = self
+            .jobs
+            .iter()
+            .map(|(job, key)| (message_id(*job), key.as_deref()))
+            .collect();
+        for batch in originals.chunks(limits::MESSAGES_PER_COMMAND_MAX) {
+            match progress.send(batch, |ids| send_batch(client, queue, ids)) {
+                // A node of 0.8.0 takes only single messages.
+                Err(error) if error.has_code(Code::RouteNotFound) => {
+                    for single in batch.chunks(1) {
+                        progress.send(single, |ids| Ok(send_singly(client, queue, ids)))?;
+                    }
                 }
-                Err(error) => return Err(error),
+                result => result?,
             }
         }
         Ok(())
     }
+}
+
+/// For each message of a request, whether its copy was sent.
+type Results = Vec<Result<(), ClientError>>;
+
+/// Counts the copies of one queue.
+struct Progress<'a> {
+    queue: &'a TubeName,
+    tally: &'a mut Tally,
+    full: &'a mut FullKeys,
+    refused_keys: HashSet<&'a str>,
+}
+
+impl<'a> Progress<'a> {
+    /// Sends the messages with these IDs and keys through `request`. If that fails, nothing is
+    /// counted.
+    fn send(
+        &mut self,
+        originals: &[(String, Option<&'a str>)],
+        request: impl FnOnce(Vec<String>) -> Result<Results, ClientError>,
+    ) -> Result<(), ClientError> {
+        // If an earlier message of a key was refused, skip the later ones even if the key has room
+        // by now, to keep them in order.
+        let wanted: Vec<_> = originals
+            .iter()
+            .filter(|(_, key)| key.is_none_or(|key| !self.refused_keys.contains(key)))
+            .collect();
+        let results = if wanted.is_empty() {
+            Vec::new()
+        } else {
+            request(wanted.iter().map(|(id, _)| id.clone()).collect())?
+        };
+        self.full.messages += (originals.len() - wanted.len()) as u64;
+        let mut first_error = None;
+        for ((id, key), result) in wanted.into_iter().zip(results) {
+            match result {
+                Ok(()) => self.tally.done += 1,
+                Err(error) if error.field() == Some(DEADLINE_FIELD) => {
+                    self.tally.past_deadline += 1;
+                }
+                Err(error) if error.has_code(Code::NotKept) => self.tally.not_kept += 1,
+                Err(error) if is_key_full(&error) => {
+                    self.refused_keys.extend(*key);
+                    let refused = FullKey {
+                        key: key.map(str::to_owned),
+                        jobs: 1,
+                        first_id: id.clone(),
+                    };
+                    self.full.add(self.queue, refused);
+                }
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        first_error.map_or(Ok(()), Err)
+    }
+}
+
+fn send_batch(client: &Client, queue: &TubeName, ids: Vec<String>) -> Result<Results, ClientError> {
+    let request = ResendMessages::request(queue.clone(), Resend { ids });
+    let resent = client.call_with_key(&request, Some(IDEMPOTENCY_KEY))?;
+    let results = resent.parse()?.messages.into_iter();
+    Ok(results
+        .map(|result| result.error.map_or(Ok(()), |problem| Err(problem.into())))
+        .collect())
+}
+
+fn send_singly(client: &Client, queue: &TubeName, ids: Vec<String>) -> Results {
+    let send = |id: String| {
+        let key = format!("{IDEMPOTENCY_KEY}-{id}");
+        send_copy(client, queue, &id, Some(key)).map(drop)
+    };
+    ids.into_iter().map(send).collect()
 }
 
 /// Whether a send was refused because the message's key is full. A full queue has the same error
@@ -198,4 +270,38 @@ pub(super) fn send_copy(
 
 pub(super) fn has_body(message: &Message) -> bool {
     message.finished.as_ref().is_some_and(|exit| exit.has_body)
+}
+
+#[cfg(test)]
+mod tests {
+    use trellis_api::Problem;
+
+    use super::*;
+
+    #[test]
+    fn a_full_key_is_left_out_of_later_batches_and_an_error_hides_no_copy() {
+        let mut tally = Tally::default();
+        let mut full = FullKeys::default();
+        let mut progress = Progress {
+            queue: &TubeName::default_tube(),
+            tally: &mut tally,
+            full: &mut full,
+            refused_keys: HashSet::new(),
+        };
+        let refusal = |detail| Err(Problem::new(Code::QueueFull, detail).into());
+        let first = [("1".to_owned(), Some("ann"))];
+        let result = progress.send(&first, |_| Ok(vec![refusal(KEY_LIMIT)]));
+        result.expect("a full key does not end the command");
+
+        let second = [("2", Some("ann")), ("3", None), ("4", Some("bob"))];
+        let second = second.map(|(id, key)| (id.to_owned(), key));
+        let result = progress.send(&second, |_| Err(Problem::no_route("/").into()));
+        result.expect_err("an old node");
+        let result = progress.send(&second, |ids| {
+            assert_eq!(ids, ["3", "4"]);
+            Ok(vec![refusal("the queue is full"), Ok(())])
+        });
+        assert!(result.expect_err("a full queue").has_code(Code::QueueFull));
+        assert_eq!((tally.done, full.messages), (1, 2));
+    }
 }

@@ -8,6 +8,7 @@ pub(crate) mod names;
 pub(crate) mod render;
 pub(crate) mod report;
 pub(crate) mod resend;
+pub(crate) mod resend_batch;
 pub(crate) mod search;
 mod summary;
 pub(crate) mod timeline;

@@ -99,6 +99,7 @@ impl AuthorizedRequest<'_> {
             | OperationId::PutJob
             | OperationId::ImportMessages
             | OperationId::ResendMessage
+            | OperationId::ResendMessages
             | OperationId::CopyMessage
             | OperationId::RetryFailedJobs => RequestKind::Send,
             _ => RequestKind::Other,

@@ -18,6 +18,7 @@ mod pipeline;
 mod privacy;
 mod provisional;
 mod reports;
+mod resend;
 mod schedules;
 mod settings;
 mod shares;

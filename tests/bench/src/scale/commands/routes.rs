@@ -92,6 +92,15 @@ fn entry(id: OperationId) -> Entry {
         ResendMessage => on(Failed, |c| {
             check_accepted(&c.post("queues/{queue}/messages/{id}/resend", "")?)
         }),
+        ResendMessages => on(Failed, |c| {
+            let ids: Vec<_> = c.own_jobs().take(100).map(|job| job.to_string()).collect();
+            let response = c.post("queues/{queue}/resend", json!({ "ids": ids }))?;
+            ensure!(
+                response["messages"][0]["id"].is_string(),
+                "refused: {response}"
+            );
+            Ok(())
+        }),
         CopyMessage => on(Failed, |c| {
             c.send("POST", "queues/{queue}/messages/{id}/copy", "")
         }),
