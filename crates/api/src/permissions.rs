@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use trellis_types::QueuePattern;
+use trellis_types::{QueuePattern, limits};
 
 use crate::tokens::Access;
 
@@ -48,6 +48,19 @@ impl Permissions {
                 .ok_or_else(|| format!("invalid permission {text:?}; expected {SYNTAX}"))
         });
         grants.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Validates the permissions of a token that is about to be created. Unlike [`Self::parse`], it
+    /// limits their number.
+    pub fn check_new<S: AsRef<str>>(names: &[S]) -> Result<(), String> {
+        let max = limits::TOKEN_PERMISSIONS_MAX;
+        if names.len() > max {
+            return Err(format!(
+                "the token has {} permissions; the limit is {max}, so use a prefix such as read:mail-*",
+                names.len()
+            ));
+        }
+        Self::parse(names).map(drop)
     }
 
     /// Grants everything.
@@ -250,5 +263,14 @@ mod tests {
             );
         }
         assert!(Permissions::parse::<&str>(&[]).is_err());
+    }
+
+    #[test]
+    fn only_a_new_token_has_a_limit_on_its_permissions() {
+        let names = vec!["read:mail"; limits::TOKEN_PERMISSIONS_MAX + 1];
+        assert_eq!(Permissions::check_new(&names[1..]), Ok(()));
+        let error = Permissions::check_new(&names).expect_err("too many");
+        assert!(error.contains("the limit is 1000"), "{error}");
+        assert!(Permissions::parse(&names).is_ok());
     }
 }

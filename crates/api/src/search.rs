@@ -78,7 +78,7 @@ pub(crate) struct FilterSchema {
     /// lists show them, such as `User#3`.
     #[schema(value_type = String, required = false, min_length = 1, max_length = 1_000)]
     text: String,
-    /// Labels that must all be present. A field `"label.NAME": "VALUE"` is equivalent.
+    /// Up to 100 labels that must all be present. A field `"label.NAME": "VALUE"` is equivalent.
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     labels: BTreeMap<String, String>,
     /// The reason of a dead letter.
@@ -147,6 +147,9 @@ impl Filter {
                 return Err(Problem::malformed(&format!("filter.{name}"), detail));
             }
         }
+        let allowed = 0..=limits::FILTER_LABELS_MAX;
+        check_range("the number of labels", self.labels.len(), allowed)
+            .map_err(|problem| problem.with_field("labels"))?;
         if let Some(age) = self.older_s {
             check_range("older_s", age, 0..=AGE_SECONDS_MAX)?;
         }
@@ -366,5 +369,21 @@ mod tests {
         assert_eq!(flat, nested.expect("a filter"));
         assert!(!flat.is_empty() && parse("{}").expect("a filter").is_empty());
         assert!(parse(r#"{"lable.kind": "welcome"}"#).is_err());
+    }
+
+    #[test]
+    fn flat_and_nested_labels_share_one_limit() {
+        let check = |nested: usize| {
+            let labels = (0..nested).map(|number| (number.to_string(), String::new()));
+            let filter = Filter {
+                labels: labels.collect(),
+                flat_labels: [("label.flat".to_owned(), String::new())].into(),
+                ..Filter::default()
+            };
+            filter.check()
+        };
+        assert!(check(limits::FILTER_LABELS_MAX - 1).is_ok());
+        let problem = check(limits::FILTER_LABELS_MAX).expect_err("too many");
+        assert_eq!(problem.field(), Some("labels"));
     }
 }

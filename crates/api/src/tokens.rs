@@ -58,7 +58,7 @@ pub struct NewToken {
     pub name: String,
     /// Permissions: `read`, `produce`, `consume`, `convert` or `admin`, on all queues, on one
     /// (`read:emails`) or on a prefix (`read:mail-*`).
-    #[schema(min_items = 1)]
+    #[schema(min_items = 1, max_items = 1_000)]
     pub rights: Vec<String>,
     /// Days until the token expires. Default: never.
     #[serde(

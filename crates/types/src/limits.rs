@@ -101,6 +101,10 @@ pub const QUEUE_SHARES: u64 = 2;
 /// The maximum number of documents, such as tokens and schedules, in a cluster.
 pub const DOCUMENTS_MAX: usize = 20_000;
 
+/// The maximum number of permissions of a new token. Each request searches them, and a list does so
+/// for each queue. A token that already exists may have more.
+pub const TOKEN_PERMISSIONS_MAX: usize = 1_000;
+
 /// The maximum number of messages that one command sends, pulls or settles.
 pub const MESSAGES_PER_COMMAND_MAX: usize = 100;
 
@@ -144,6 +148,9 @@ pub const POINTER_DEPTH_MAX: usize = 1024;
 
 /// The maximum number of labels on a message.
 pub const LABELS_MAX: usize = 8;
+
+/// The maximum number of labels in a filter. A selection token and the audit log repeat them all.
+pub const FILTER_LABELS_MAX: usize = 100;
 
 /// The maximum total length of the names and values of a message's labels.
 pub const LABELS_BYTES_MAX: usize = 512;

@@ -389,7 +389,7 @@ impl GeneratedToken {
         permissions: &[String],
         days: Option<u32>,
     ) -> Result<Self, String> {
-        Permissions::parse(permissions)?;
+        Permissions::check_new(permissions)?;
         if name.is_empty() || name.len() > 100 || name.chars().any(char::is_control) {
             return Err(format!(
                 "invalid name {name:?}; expected 1 to 100 bytes of printable text"

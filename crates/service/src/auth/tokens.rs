@@ -122,7 +122,8 @@ pub(crate) async fn create(
     let Request { body, .. } = request;
     let days = body.days.map(|days| check_range("days", days, 1..=36_500));
     let days = days.transpose()?;
-    Permissions::parse(&body.rights).map_err(|reason| Problem::contradiction("rights", &reason))?;
+    Permissions::check_new(&body.rights)
+        .map_err(|reason| Problem::contradiction("rights", &reason))?;
     let kind = body.kind.filter(|kind| *kind == TokenKind::Sqs);
     let token = GeneratedToken::of_kind(kind.unwrap_or_default(), &body.name, &body.rights, days)
         .map_err(|reason| Problem::contradiction("name", &reason))?;
