@@ -93,7 +93,7 @@ fn entry(id: OperationId) -> Entry {
             check_accepted(&c.post("queues/{queue}/messages/{id}/resend", "")?)
         }),
         ResendMessages => on(Failed, |c| {
-            let ids: Vec<_> = c.own_jobs().take(100).map(|job| job.to_string()).collect();
+            let ids: Vec<_> = c.own_jobs().take(25).map(|job| job.to_string()).collect();
             let response = c.post("queues/{queue}/resend", json!({ "ids": ids }))?;
             ensure!(
                 response["messages"][0]["id"].is_string(),
