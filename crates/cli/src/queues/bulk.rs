@@ -285,7 +285,7 @@ impl BulkAction<'_> {
             _ => Holders::default(),
         };
         let mut seen = HashSet::new();
-        let targets = read_each(&client, queue, Scope::All, |name| {
+        let targets = read_each(&client, queue, Scope::DeadLetters, |name| {
             let filter = Filter {
                 except_sources: holders.except_sources(name.as_str()),
                 ..filter.clone()

@@ -43,6 +43,9 @@ pub(super) fn list(pattern: &str, state: State, common: &CommonArgs) -> Result<(
     };
     let scope = match state {
         State::Failed => Scope::FailedJobs,
+        State::Dead => Scope::DeadLetters,
+        State::Delayed => Scope::Delayed,
+        State::InFlight => Scope::InFlight,
         _ => Scope::All,
     };
     let nothing = format!("{pattern} has no messages in this state");

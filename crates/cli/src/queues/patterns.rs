@@ -133,6 +133,7 @@ pub(super) enum Scope {
     Managed,
     Delayed,
     InFlight,
+    DeadLetters,
     History,
     FailedJobs,
 }
@@ -144,6 +145,11 @@ impl Scope {
             Self::Managed => queue.managed,
             Self::Delayed => queue.delayed > 0,
             Self::InFlight => queue.in_flight > 0,
+            // A queue may hold the dead letters of others in any state.
+            Self::DeadLetters => {
+                let live = queue.ready + queue.delayed + queue.in_flight;
+                queue.dead + queue.buried > 0 || (queue.managed && live > 0)
+            }
             Self::History => queue.keeps_history.unwrap_or(queue.managed),
             Self::FailedJobs => {
                 let is_counted = queue.counts_all_failed_jobs == Some(true)
@@ -233,6 +239,32 @@ mod tests {
             };
             assert_eq!(Scope::FailedJobs.includes(&queue), is_asked, "{queue:?}");
         }
+    }
+
+    #[test]
+    fn a_plain_tube_is_asked_only_about_the_states_that_it_has() {
+        let tube = QueueSummary {
+            ready: 1,
+            keeps_history: Some(false),
+            ..QueueSummary::default()
+        };
+        for scope in [
+            Scope::Managed,
+            Scope::Delayed,
+            Scope::DeadLetters,
+            Scope::History,
+        ] {
+            assert!(!scope.includes(&tube), "{scope:?}");
+        }
+        let buried = QueueSummary {
+            buried: 1,
+            ..tube.clone()
+        };
+        let holder = QueueSummary {
+            managed: true,
+            ..tube
+        };
+        assert!(Scope::DeadLetters.includes(&buried) && Scope::DeadLetters.includes(&holder));
     }
 
     #[test]
