@@ -1,6 +1,6 @@
 //! Validated tube names.
 
-use std::{borrow::Borrow, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -62,13 +62,6 @@ impl TubeName {
     /// Returns whether this is the tube `default`, which is never removed.
     pub fn is_default(&self) -> bool {
         &*self.0 == "default"
-    }
-}
-
-/// Lets a sorted collection of names be searched from any text, such as a prefix.
-impl Borrow<str> for TubeName {
-    fn borrow(&self) -> &str {
-        &self.0
     }
 }
 

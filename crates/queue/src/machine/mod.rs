@@ -36,7 +36,7 @@ use trellis_types::{Epoch, IncarnationId, JobId, NodeId, TubeName, limits};
 
 use self::state::{
     Counts, DeadLetterIndex, DedupTable, DocumentTable, EntryReport, IncarnationState, Jobs,
-    MessageGroup, NameMap, Reservation, ResumableTable, Timers, Tubes,
+    MessageGroup, NameMap, Reservation, ResumableTable, SortedNames, Timers, Tubes,
 };
 use crate::{
     Change, Key, MetaRow, Outcome, RoutingTable, TubeId, WorkerInfo,
@@ -72,7 +72,7 @@ pub struct Machine {
     tubes: Tubes,
     tube_ids: NameMap<TubeId>,
     /// The names of all tubes, for lists. `tube_ids` is sorted by hash.
-    tube_names: BTreeSet<TubeName>,
+    tube_names: SortedNames,
     /// The highest epoch that each node has ever opened, so that no epoch is opened twice.
     highest_epochs: BTreeMap<NodeId, Epoch>,
     /// The open incarnations. A node has at most one, with its highest epoch.
@@ -154,7 +154,7 @@ impl Machine {
             trailers: BTreeMap::new(),
             tubes: Tubes::default(),
             tube_ids: NameMap::default(),
-            tube_names: BTreeSet::new(),
+            tube_names: SortedNames::default(),
             highest_epochs: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             resumable: ResumableTable::default(),

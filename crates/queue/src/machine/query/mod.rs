@@ -171,7 +171,7 @@ impl Machine {
         } else {
             Bound::Excluded(after)
         };
-        let names = self.tube_names.range::<str, _>((start, Bound::Unbounded));
+        let names = self.tube_names.starting_at(start);
         names.take_while(move |name| name.as_str().starts_with(prefix))
     }
 
