@@ -342,8 +342,8 @@ routes! {
     ///
     /// Sends a copy of each message, as the request for a single message does. After a full key has
     /// refused a copy, its later messages get the same error. After any other refusal by the queue,
-    /// all messages that were not yet tried do. With the idempotency key `KEY`, each message has the
-    /// key `KEY-ID`, such as `KEY-msg_7`.
+    /// all messages that were not yet tried do. With the idempotency key `KEY`, each message has
+    /// the key `KEY-ID`, such as `KEY-msg_7`.
     ResendMessages(TubeName, (), Resend) -> ResentMessages {
         post "/v1/queues/{queue}/resend", Admin on Queue at QueueOwner as BulkChange;
         resend_messages(tag = "messages", params(QueuePath, IdempotencyKey), request_body = Resend)
