@@ -139,7 +139,7 @@ pub struct StateOptions {
     /// Bodies of at least this size are stored in RocksDB's blob files, which compactions rarely
     /// rewrite.
     pub blob_bytes_min: u64,
-    /// The size of RocksDB's block cache.
+    /// The total size of RocksDB's block caches, including that of message history.
     pub block_cache_bytes: usize,
     /// The target size of a table file.
     pub table_bytes: u64,

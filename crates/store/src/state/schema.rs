@@ -176,8 +176,15 @@ fn table_options() -> BlockBasedOptions {
     table
 }
 
+/// Returns history's part of the block cache. It is separate, so that a scan of history does not
+/// evict the blocks of waiting jobs.
+fn history_cache_bytes(options: &StateOptions) -> usize {
+    options.block_cache_bytes / 8
+}
+
 pub(super) fn family_options(options: &StateOptions) -> Vec<ColumnFamilyDescriptor> {
-    let block_cache = Cache::new_lru_cache(options.block_cache_bytes);
+    let block_cache =
+        Cache::new_lru_cache(options.block_cache_bytes - history_cache_bytes(options));
     let family = |name: &str| {
         let mut table = table_options();
         table.set_block_cache(&block_cache);
@@ -218,7 +225,8 @@ fn enable_blobs(family: &mut Options, bytes_min: u64) {
 /// and the lack of filters keep its indexes, which stay in memory, small.
 pub(super) fn history_options(options: &StateOptions) -> Options {
     let mut table = table_options();
-    table.disable_cache();
+    // Without a cache, each lookup of a job would decompress a whole block.
+    table.set_block_cache(&Cache::new_lru_cache(history_cache_bytes(options)));
     table.set_block_size(32 * 1024);
     let mut family = Options::default();
     family.set_block_based_table_factory(&table);
@@ -246,4 +254,32 @@ pub(super) fn encode_row_into(
     let start = buffer.len();
     append_row(&row, buffer);
     Some(start..buffer.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rocks;
+
+    #[test]
+    fn history_has_a_part_of_the_block_cache() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = StateOptions::default();
+        let mut db_options = Options::default();
+        db_options.create_if_missing(true);
+        db_options.create_missing_column_families(true);
+        let mut families = family_options(&options);
+        families.push(ColumnFamilyDescriptor::new(
+            HISTORY_CF,
+            history_options(&options),
+        ));
+        let db = rocksdb::DB::open_cf_descriptors(&db_options, dir.path(), families).unwrap();
+        let [history, jobs] = [HISTORY_CF, JOBS_CF].map(|name| {
+            let family = rocks::family(&db, name).unwrap();
+            let capacity = db.property_int_value_cf(&family, "rocksdb.block-cache-capacity");
+            capacity.unwrap().expect("a block cache")
+        });
+        assert!(history > 0);
+        assert_eq!(history + jobs, options.block_cache_bytes as u64);
+    }
 }
