@@ -1,5 +1,7 @@
 //! Message history: timelines, and searches across all states.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use trellis_queue::managed;
 use trellis_types::JobId;
@@ -8,15 +10,19 @@ use utoipa::ToSchema;
 use crate::{
     error::Problem,
     exit::{Exit, ExitOutcome},
-    fields::{message_id, parse_id},
+    fields::{is_uuid, message_id, parse_id},
     messages::{Message, MessageState},
     operation::QueryParams,
     search::MessageQuery,
+    text,
     workers::Worker,
 };
 
 /// The label in which a resent message has the ID of its original.
 pub const RESENT_FROM: &str = "resent_from";
+
+/// The maximum number of UUIDs in a search, which keeps its URL below 4 KiB.
+pub const UUIDS_MAX: usize = 100;
 
 /// What happened to a message.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -221,6 +227,8 @@ impl Coverage {
 pub struct SearchQuery {
     /// Only this message.
     pub id: Option<JobId>,
+    /// Unless it is empty, only messages whose bodies contain one of these UUIDs.
+    pub uuids: BTreeSet<String>,
     /// Search only finished messages. It cannot be combined with `list.state`.
     pub only_finished: bool,
     /// Only finished messages that left the queue in this way. It implies `only_finished`.
@@ -257,6 +265,14 @@ impl SearchQuery {
         Err(Problem::malformed("state", detail))
     }
 
+    /// Returns those of [`Self::uuids`] that `body` contains, or `None` if they exclude the body.
+    pub fn match_uuids(&self, body: &[u8]) -> Option<Vec<String>> {
+        if self.uuids.is_empty() {
+            return Some(Vec::new());
+        }
+        Some(text::find_uuids(body, &self.uuids)).filter(|found| !found.is_empty())
+    }
+
     /// Whether messages in this state are searched.
     pub fn includes(&self, state: MessageState) -> bool {
         !self.only_finished && self.list.state.is_none_or(|wanted| wanted == state)
@@ -265,8 +281,10 @@ impl SearchQuery {
 
 impl QueryParams for SearchQuery {
     fn encode(&self) -> String {
+        let uuids = Vec::from_iter(self.uuids.iter().map(String::as_str)).join(",");
         let search_params = (
             ("id", self.id.map(message_id)),
+            ("uuids", Some(uuids).filter(|list| !list.is_empty())),
             ("state", self.outcome),
             (
                 "state",
@@ -293,6 +311,7 @@ impl QueryParams for SearchQuery {
         for (name, value) in Vec::<(String, String)>::decode(query)? {
             match name.as_str() {
                 "id" => search.id = Some(parse_id("id", &value)?),
+                "uuids" => search.uuids = parse_uuids(&value)?,
                 "state" => state = Some(value),
                 "since" => search.since = Some(value),
                 "until" => search.until = Some(value),
@@ -311,4 +330,13 @@ impl QueryParams for SearchQuery {
         }
         Ok(search)
     }
+}
+
+fn parse_uuids(list: &str) -> Result<BTreeSet<String>, Problem> {
+    let uuids = list.split(',');
+    if uuids.clone().count() > UUIDS_MAX || !uuids.clone().all(is_uuid) {
+        let detail = format!("invalid uuids; expected 1 to {UUIDS_MAX} UUIDs, separated by commas");
+        return Err(Problem::malformed("uuids", detail));
+    }
+    Ok(uuids.map(str::to_owned).collect())
 }

@@ -131,6 +131,10 @@ pub struct Message {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub past_deadline: bool,
+    /// Those of a search's `uuids` that the body contains. Omitted in other responses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub uuids: Vec<String>,
 }
 
 impl Message {

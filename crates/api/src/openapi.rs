@@ -134,6 +134,12 @@ pub(crate) struct SearchParams {
     /// Only the message with this ID.
     #[param(required = false, pattern = "^(msg_)?[0-9]{1,19}$")]
     id: String,
+    /// Only messages whose bodies contain one of these UUIDs. Separate up to 100 with commas.
+    #[param(
+        required = false,
+        pattern = "^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){4}[0-9a-fA-F]{8}(,[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){4}[0-9a-fA-F]{8}){0,99}$"
+    )]
+    uuids: String,
     /// Only messages in this state, or finished ones with this outcome. Default: all.
     #[param(
         required = false,

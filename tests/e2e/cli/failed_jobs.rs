@@ -129,6 +129,33 @@ mod release_01071ffd {
     fn repeats_no_work_in_any_form_of_retry() {
         check_retries(Shell::with_server(&Release::V0_8.binary(), 1));
     }
+
+    #[test]
+    fn finds_several_uuids() {
+        check_uuids(Shell::with_server(&Release::V0_8.binary(), 1));
+    }
+}
+
+#[test]
+fn several_uuids_select_their_own_jobs() {
+    check_uuids(Shell::new());
+}
+
+fn check_uuids(shell: Shell) {
+    let shell = with_failed_jobs(shell, 5);
+    shell
+        .run(&format!("queues dismiss mail {} {}", uuid(1), uuid(9)), "")
+        .expect_exit(1, &format!("{} was not found", uuid(9)));
+    shell.prints(
+        &format!("queues dismiss mail {} {}", uuid(4), uuid(1)),
+        "dismissed: 2 jobs",
+    );
+    shell.prints(
+        &format!("queues retry * {} {}", uuid(2), uuid(5)),
+        "retried: 2 jobs",
+    );
+    shell.prints("queues dismiss mail msg_3", "dismissed: 1 job");
+    shell.prints("queues failed mail", "no matching");
 }
 
 fn check_retries(shell: Shell) {

@@ -1,8 +1,13 @@
 //! Turns the forms in which a user names a job (`7`, `msg_7` or a UUID) into message IDs.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use trellis_api::{
-    fields::parse_id, history::SearchQuery, job::framework_id_of, messages::Message,
+    fields::{is_uuid, parse_id},
+    history::{SearchQuery, UUIDS_MAX},
+    job::framework_id_of,
+    messages::Message,
 };
 use trellis_types::{QueuePattern, TubeName};
 
@@ -20,6 +25,14 @@ use crate::{
 /// probably identifies a tenant or a batch, and not a job.
 const CANDIDATES_MAX: usize = 1_000;
 
+/// The messages that have an ID, or that contain a UUID.
+#[derive(Clone)]
+struct Candidates {
+    messages: Vec<Message>,
+    /// Whether there are no others.
+    is_complete: bool,
+}
+
 /// Resolves `jobs`, which are IDs or UUIDs, to message IDs. Also returns their queue, because
 /// `pattern` may match several. Fails if the jobs are found in different queues.
 pub(super) fn locate(
@@ -27,20 +40,25 @@ pub(super) fn locate(
     pattern: &str,
     jobs: &[String],
 ) -> Result<(TubeName, Vec<String>), Failure> {
+    // Laravel users may type `all`, which selects every job in `artisan queue:retry`.
+    if jobs.iter().any(|job| job == "all") {
+        return Err(Failure::new(
+            Exit::Failed,
+            "name no job to select all of them, and add `--state failed` for failed jobs",
+        ));
+    }
+    let by_uuid = find_uuids(client, pattern, jobs)?;
     let (mut queue, mut ids) = (None, Vec::new());
     for job in jobs {
-        // Laravel users may type `all`, which selects every job in `artisan queue:retry`.
-        if job == "all" {
-            return Err(Failure::new(
-                Exit::Failed,
-                "name no job to select all of them, and add `--state failed` for failed jobs",
-            ));
-        }
         if parse_id("id", job).is_ok() && !QueuePattern::new(pattern).is_prefix() {
             ids.push(job.clone());
             continue;
         }
-        let found = find_one(client, pattern, job)?;
+        let candidates = match by_uuid.get(job.as_str()) {
+            Some(candidates) => candidates.clone(),
+            None => find_job(client, pattern, job)?,
+        };
+        let found = choose(client, pattern, job, candidates)?;
         if queue.is_some() && queue != found.queue {
             return Err(Failure::new(
                 Exit::Usage,
@@ -53,19 +71,69 @@ pub(super) fn locate(
     Ok((queue_name(queue.as_deref().unwrap_or(pattern))?, ids))
 }
 
-/// Finds the message that `job`, an ID or a UUID, refers to. If several jobs contain the UUID, this
-/// returns the latest one that has it as its framework ID (the ID that a framework such as Laravel
-/// assigns). It never chooses among jobs that merely mention the UUID.
-fn find_one(client: &Client, pattern: &str, job: &str) -> Result<Message, Failure> {
+/// Searches for the UUIDs among `jobs` together, because each search reads every body. A UUID that
+/// is missing from the result needs a search of its own.
+fn find_uuids<'a>(
+    client: &Client,
+    pattern: &str,
+    jobs: &'a [String],
+) -> Result<BTreeMap<&'a str, Candidates>, Failure> {
+    let uuids: BTreeSet<_> = jobs.iter().filter(|job| is_uuid(job)).collect();
+    let mut by_uuid = BTreeMap::new();
+    for uuids in Vec::from_iter(uuids)
+        .chunks(UUIDS_MAX)
+        .filter(|uuids| uuids.len() > 1)
+    {
+        let query = SearchQuery {
+            uuids: uuids.iter().copied().cloned().collect(),
+            ..SearchQuery::default()
+        };
+        let results = match find(client, pattern, query, Extent::new(CANDIDATES_MAX)) {
+            // A node of 0.8.0 searches for one UUID at a time.
+            Err(failure) if failure.message.contains(r#"unknown parameter "uuids""#) => break,
+            results => results?,
+        };
+        if results.next.is_some() {
+            continue;
+        }
+        for &uuid in uuids {
+            let messages = results.messages.iter();
+            let matches = messages.filter(|message| message.uuids.contains(uuid));
+            let candidates = Candidates {
+                messages: matches.cloned().collect(),
+                is_complete: true,
+            };
+            by_uuid.insert(uuid.as_str(), candidates);
+        }
+    }
+    Ok(by_uuid)
+}
+
+fn find_job(client: &Client, pattern: &str, job: &str) -> Result<Candidates, Failure> {
     let (mut query, extent) = (SearchQuery::default(), Extent::new(CANDIDATES_MAX));
     restrict_to_job(&mut query, job)?;
     let results = find(client, pattern, query, extent)?;
-    let mut found = results.messages;
+    Ok(Candidates {
+        is_complete: results.next.is_none(),
+        messages: results.messages,
+    })
+}
+
+/// Returns the message that `job`, an ID or a UUID, refers to. If several jobs contain the UUID,
+/// this is the latest one that has it as its framework ID (the ID that a framework such as Laravel
+/// assigns). It never chooses among jobs that merely mention the UUID.
+fn choose(
+    client: &Client,
+    pattern: &str,
+    job: &str,
+    candidates: Candidates,
+) -> Result<Message, Failure> {
+    let mut found = candidates.messages;
     let is_shared = found.iter().any(|other| other.id != found[0].id);
     if is_shared {
         add_long_bodies(client, &mut found)?;
         found.retain(|message| {
-            results.next.is_none() && framework_id(message).as_deref() == Some(job)
+            candidates.is_complete && framework_id(message).as_deref() == Some(job)
         });
     }
     // A message that has moved is also in the history of its earlier queues.

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use trellis_api::{job, search::Filter};
+use trellis_api::{history::SearchQuery, job, search::Filter};
 use trellis_node::StoredRecord;
 
 pub(crate) fn name(stored: &StoredRecord) -> Option<String> {
@@ -26,6 +26,16 @@ pub(crate) fn matches(stored: &StoredRecord, filter: &Filter) -> Option<bool> {
         None => job::name_of(&body).is_some(),
     };
     is_known.then(|| filter.matches_body(&body))
+}
+
+/// Applies [`SearchQuery::match_uuids`] to the job's body or, if history has kept only a prefix, to
+/// its framework ID.
+pub(crate) fn match_uuids(stored: &StoredRecord, query: &SearchQuery) -> Option<Vec<String>> {
+    if stored.prefix.is_empty() || query.uuids.is_empty() {
+        query.match_uuids(&stored.body)
+    } else {
+        query.match_uuids(framework_id(stored)?.as_bytes())
+    }
 }
 
 fn parsable_body(stored: &StoredRecord) -> Cow<'_, [u8]> {

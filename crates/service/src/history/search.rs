@@ -27,10 +27,9 @@ use crate::{
     local::{LocalQueues, StateView},
     messages::{
         self,
-        render::summarize,
         scan::{
-            READ_BYTES_MAX, SEEK_COST_BYTES, listed_bytes, page_bytes_max, read_cost, reserve_page,
-            stored_bytes, within_read_limit,
+            READ_BYTES_MAX, SEEK_COST_BYTES, examine_bodies, listed_bytes, page_bytes_max,
+            read_cost, reserve_page, stored_bytes, within_read_limit,
         },
         search::{EXAMINED_MAX, SearchPosition, is_left_to_source, search as search_state},
     },
@@ -255,7 +254,20 @@ impl Search {
         page.bytes += read_cost(&found.messages);
         let bytes = stored_bytes(&found.messages);
         let permit = reserve_page(&self.local, &self.queue, list.encoding, bytes).await?;
-        for message in summarize(&self.local, found.messages, &list.filter, list.encoding).await? {
+        let search = self.clone();
+        let matches = examine_bodies(
+            &self.local,
+            found.messages,
+            usize::MAX,
+            move |mut message, content| {
+                let list = &search.query.list;
+                let content = content.filter(|content| list.filter.matches_body(content.body))?;
+                message.uuids = search.query.match_uuids(content.body)?;
+                message.set_summary(content.body, content.trailer, list.encoding);
+                Some(message)
+            },
+        );
+        for message in matches.await? {
             page.add(message);
         }
         // A page with room has no long body, and must not wait for a permit while it holds one.
@@ -396,10 +408,14 @@ impl Search {
         page.bytes += stored.kept_bytes();
         let list = &self.query.list;
         let is_match = identity::matches(&stored, &list.filter);
-        if stored.record.exit.is_none() || is_match == Some(false) {
+        let Some(exit) = &stored.record.exit else {
+            return Ok(());
+        };
+        let uuids = identity::match_uuids(&stored, &self.query);
+        if is_match == Some(false) || (uuids.is_none() && exit.keeps_body) {
             return Ok(());
         }
-        let is_body_missing = is_match.is_none();
+        let is_body_missing = is_match.is_none() || uuids.is_none();
         let mut resolution = None;
         if self.has_reports {
             page.bytes += SEEK_COST_BYTES;
@@ -452,7 +468,10 @@ impl Search {
         if let Some(message) =
             render::message(&self.queue, &stored, resolution, set_body, self.calendar)
         {
-            page.add(message);
+            page.add(Message {
+                uuids: uuids.unwrap_or_default(),
+                ..message
+            });
         }
         Ok(())
     }
