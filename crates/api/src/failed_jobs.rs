@@ -5,12 +5,14 @@ use utoipa::ToSchema;
 
 use crate::{
     bulk::MessageIdSchema,
-    fields::present,
+    fields::{integer, present},
     search::{Filter, FilterSchema},
 };
 
 /// The maximum number of IDs in a [`FailedJobSelection`].
 pub const IDS_MAX: usize = 250;
+/// The default and maximum number of failed jobs that one request handles.
+pub const PAGE_JOBS_MAX: usize = 2_000;
 
 /// The `field` of the error for a job that is not resent, because its deadline has passed.
 pub const DEADLINE_FIELD: &str = "retryUntil";
@@ -64,6 +66,15 @@ pub struct FailedJobSelection {
     /// such jobs are skipped and counted as `unchecked`.
     #[serde(default)]
     pub force: bool,
+    /// The most jobs that this request handles. The response then lists them in `jobs`. It cannot
+    /// be combined with `ids`. Default: 2,000.
+    #[serde(
+        default,
+        deserialize_with = "integer",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = u32, required = false, minimum = 1, maximum = 2_000)]
+    pub limit: Option<usize>,
     /// The `next` or `start` value of an earlier response.
     #[serde(
         default,
@@ -101,6 +112,10 @@ pub struct FailedJobProgress {
     pub full_keys: Vec<FullKey>,
     /// The copies that this request has sent, oldest first.
     pub copies: Vec<JobCopy>,
+    /// The jobs that this request has selected, oldest first. Omitted unless it has a `limit`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub jobs: Vec<SelectedJob>,
     /// A `cursor` that restarts this selection from its beginning, and excludes jobs that have
     /// failed in the meantime. Pass it after a dry run to act on the jobs that were counted.
     pub start: String,
@@ -108,6 +123,19 @@ pub struct FailedJobProgress {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub next: Option<String>,
+}
+
+/// A failed job that a request has selected.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SelectedJob {
+    /// The ID of the job.
+    pub id: String,
+    /// Its key. Omitted if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub key: Option<String>,
+    /// False if history lacks its body, or if its `retryUntil` has passed.
+    pub retryable: bool,
 }
 
 /// The copy of a failed job.

@@ -3,12 +3,12 @@
 //! Each command first counts the jobs in a dry run, for the user to confirm. The real run starts
 //! from a cursor that the dry run returned, which excludes the jobs that have failed since.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use trellis_api::{
     Operation as _,
-    failed_jobs::{FailedJobSelection, FullKey, IDS_MAX},
-    fields::{message_id, parse_id},
+    failed_jobs::{FailedJobProgress, FailedJobSelection, IDS_MAX, PAGE_JOBS_MAX},
+    fields::message_id,
     history::SearchQuery,
     job::is_name_for,
     routes::{DismissFailedJobs, RetryFailedJobs},
@@ -16,13 +16,13 @@ use trellis_api::{
 use trellis_types::{JobId, QueuePattern, TubeName};
 
 use super::{
-    args::State,
     bulk::partial_failure,
-    copies::{FullKeys, has_body, is_key_full},
+    copies::{FullKeys, is_key_full},
     hints::suggest_names,
     keys::read_full_keys,
+    oldest_failed::OldestJobs,
     patterns::{Scope, change_each, read_each},
-    search::{for_each_match, read_page},
+    search::read_page,
     tally::Tally,
 };
 use crate::{
@@ -37,6 +37,23 @@ use crate::{
 pub(super) enum Verb {
     Retry,
     Dismiss,
+}
+
+impl Verb {
+    fn call(
+        self,
+        client: &Client,
+        queue: &TubeName,
+        selection: &FailedJobSelection,
+    ) -> Result<FailedJobProgress, ClientError> {
+        let path = queue.clone();
+        let body = selection.clone();
+        let response = match self {
+            Self::Retry => client.call(&RetryFailedJobs::request(path, body)),
+            Self::Dismiss => client.call(&DismissFailedJobs::request(path, body)),
+        };
+        Ok(response?.parse()?)
+    }
 }
 
 /// A retry or dismissal whose jobs have been counted in a dry run, but not yet changed.
@@ -181,18 +198,12 @@ impl<'a> Plan<'a> {
         progress: &mut Progress,
     ) -> Result<(), ClientError> {
         loop {
-            let path = queue.clone();
-            let body = selection.clone();
-            let response = match self.verb {
-                Verb::Retry => self.client.call(&RetryFailedJobs::request(path, body)),
-                Verb::Dismiss => self.client.call(&DismissFailedJobs::request(path, body)),
-            };
-            let page = match response {
+            let page = match self.verb.call(self.client, queue, &selection) {
                 Err(error) if is_key_full(&error) => {
                     progress.full_keys.add_error(queue, error);
                     return Ok(());
                 }
-                response => response?.parse()?,
+                page => page?,
             };
             for full in page.full_keys {
                 progress.full_keys.add(queue, full);
@@ -334,17 +345,23 @@ impl Part {
     }
 }
 
-/// Builds the dry-run requests for `query`. There is one request, unless `ids` must be split to fit
-/// the API's limit on IDs per request.
-fn dry_runs(query: &SearchQuery, ids: Option<&BTreeSet<JobId>>) -> Vec<FailedJobSelection> {
-    let selection = |ids| FailedJobSelection {
-        ids,
+fn dry_run(query: &SearchQuery) -> FailedJobSelection {
+    FailedJobSelection {
         filter: query.list.filter.clone(),
         since: query.since.clone(),
         until: query.until.clone(),
         all: true,
         dry_run: true,
         ..FailedJobSelection::default()
+    }
+}
+
+/// Builds the dry-run requests for `query`. There is one request, unless `ids` must be split to fit
+/// the API's limit on IDs per request.
+fn dry_runs(query: &SearchQuery, ids: Option<&BTreeSet<JobId>>) -> Vec<FailedJobSelection> {
+    let selection = |ids| FailedJobSelection {
+        ids,
+        ..dry_run(query)
     };
     let Some(ids) = ids else {
         return vec![selection(None)];
@@ -356,10 +373,7 @@ fn dry_runs(query: &SearchQuery, ids: Option<&BTreeSet<JobId>>) -> Vec<FailedJob
 }
 
 /// Returns the IDs of up to `left` of the oldest matching jobs, and subtracts their number from it.
-/// Jobs that cannot be retried do not count, or each run with `--limit` would select only those
-/// again. Some of them are returned too, so that the command reports why it skips them.
-/// The jobs of full keys go into `full_keys` instead. If their keys got room, sending them would
-/// exceed the limit.
+/// See [`OldestJobs::finish`] for the jobs that cannot be retried.
 fn oldest_ids(
     client: &Client,
     verb: Verb,
@@ -368,54 +382,34 @@ fn oldest_ids(
     left: &mut usize,
     full_keys: &mut FullKeys,
 ) -> Result<BTreeSet<JobId>, ClientError> {
-    let full = match verb {
-        Verb::Retry => read_full_keys(client, queue)?,
-        Verb::Dismiss => BTreeSet::new(),
+    let mut oldest = match verb {
+        _ if *left == 0 => return Ok(BTreeSet::new()),
+        Verb::Retry => OldestJobs::to_retry(*left, read_full_keys(client, queue)?),
+        Verb::Dismiss => OldestJobs::to_dismiss(*left),
     };
-    // The jobs that would be selected if no key were full, with their keys if those are full.
-    let mut oldest = BTreeMap::<JobId, Option<String>>::new();
-    let mut selected = BTreeSet::<JobId>::new();
-    let mut skipped = BTreeSet::<JobId>::new();
-    for_each_match(
-        client,
-        queue.as_str(),
-        State::Failed.restrict(query.clone()),
-        |message| {
-            let is_skipped = verb == Verb::Retry && (message.past_deadline || !has_body(&message));
-            let Ok(id) = parse_id("id", &message.id) else {
-                return;
-            };
-            let ids = if is_skipped {
-                &mut skipped
-            } else {
-                let full_key = message.key.filter(|key| full.contains(key));
-                let is_full = full_key.is_some();
-                oldest.insert(id, full_key);
-                if oldest.len() > *left {
-                    oldest.pop_last();
-                }
-                if is_full {
-                    return;
-                }
-                &mut selected
-            };
-            ids.insert(id);
-            if ids.len() > *left {
-                ids.pop_last();
+    let mut selection = dry_run(query);
+    let mut page_size = *left;
+    while !oldest.is_complete() {
+        page_size = page_size.min(PAGE_JOBS_MAX);
+        selection.limit = Some(page_size);
+        let page = match verb.call(client, queue, &selection) {
+            // A node of 0.8.0 cannot list the oldest jobs first.
+            Err(error) if error.field() == Some("limit") => {
+                oldest.add_all(client, queue, query)?;
+                break;
             }
-        },
-    )?;
-    for (id, key) in oldest.into_iter().filter(|(_, key)| key.is_some()) {
-        let refused = FullKey {
-            key,
-            jobs: 1,
-            first_id: message_id(id),
+            page => page?,
         };
-        full_keys.add(queue, refused);
+        oldest.add_page(page.jobs);
+        selection.cursor = page.next;
+        if selection.cursor.is_none() {
+            break;
+        }
+        // Any number of jobs may have to be skipped, and they must not take a request each.
+        page_size *= 2;
     }
-    *left -= selected.len();
-    selected.append(&mut skipped);
-    Ok(selected)
+    *left -= oldest.count();
+    Ok(oldest.finish(queue, full_keys))
 }
 
 /// Fails for a queue without history, where "0 jobs" would suggest that none has failed.

@@ -17,6 +17,7 @@ mod job_ids;
 mod keys;
 mod messages;
 mod names;
+mod oldest_failed;
 mod overview;
 mod pages;
 mod patterns;

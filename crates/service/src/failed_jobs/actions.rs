@@ -12,14 +12,17 @@ use std::{
 use futures::future::join_all;
 use trellis_api::{
     Code, Problem, Request,
-    failed_jobs::{FailedJobProgress, FailedJobSelection, FullKey, IDS_MAX, JobCopy},
+    failed_jobs::{
+        FailedJobProgress, FailedJobSelection, FullKey, IDS_MAX, JobCopy, PAGE_JOBS_MAX,
+        SelectedJob,
+    },
     fields::{check_range, message_id, parse_id},
     routes,
 };
 use trellis_queue::managed::{
     FailureResolution, IdempotencyKey, Message, QueueError, SendCommand, SendOutcome, hash,
 };
-use trellis_types::{JobId, Timestamp, TubeName};
+use trellis_types::{JobId, TubeName};
 
 use super::{
     resolve::{dismiss_expired, resolve, resolve_id},
@@ -42,14 +45,7 @@ pub(crate) async fn retry(
 ) -> Result<FailedJobProgress, Problem> {
     let (local, queue, selection) = (cx.local, &request.path, &request.body);
     let (jobs, mut progress) = select(local, queue, selection).await?;
-    let mut successors = Successors::of(&jobs);
-    successors.add_live(local, queue).await?;
-    let read = move |history: &QueueHistory<'_>| {
-        successors
-            .add_finished(history, Timestamp(0))
-            .map(|()| successors)
-    };
-    let successors = read_queue_history(local, queue, read).await?;
+    let successors = Successors::search(local, queue, &jobs).await?;
 
     let (mut resolved, mut to_send) = (Vec::new(), Vec::new());
     for job in &jobs {
@@ -176,7 +172,7 @@ pub(crate) async fn supersede(
     resolve_id(cx.local, &queue, job, FailureResolution::Superseded).await
 }
 
-/// Returns one page of the selected jobs, and a response in which only the cursors are filled in.
+/// Returns one page of the selected jobs, and a response that has no counts yet.
 async fn select(
     local: &LocalQueues,
     queue: &TubeName,
@@ -189,15 +185,23 @@ async fn select(
         ));
     }
     let (since, until) = (selection.since.as_deref(), selection.until.as_deref());
+    let check_limit = |limit| check_range("limit", limit, 1..=PAGE_JOBS_MAX);
     let conditions = Conditions {
         filter: selection.filter.clone().check()?,
         period: Some(parse_period(since, until)?),
+        limit: selection.limit.map(check_limit).transpose()?,
     };
     let ids = selection.ids.as_deref().map(parse_ids).transpose()?;
     // If `all` is set, ignore an empty `ids`, because generated API clients send an unset list as
     // an empty one. Without `all`, an empty `ids` selects no jobs: it may be the result of a search
     // that found nothing.
     let ids = ids.filter(|ids| !(ids.is_empty() && selection.all));
+    if ids.is_some() && selection.limit.is_some() {
+        return Err(Problem::contradiction(
+            "limit",
+            "specify ids or a limit, but not both",
+        ));
+    }
     let has_condition = ids.is_some() || !conditions.filter.is_empty() || since.or(until).is_some();
     if !has_condition && !selection.all {
         return Err(Problem::contradiction(
@@ -208,7 +212,7 @@ async fn select(
     let cursor: Option<Cursor> = selection.cursor.as_deref().map(str::parse).transpose()?;
     let read = move |history: &QueueHistory<'_>| {
         let cursor = cursor.unwrap_or_else(|| history.start());
-        let (jobs, next) = match ids {
+        let (jobs, next): (Vec<_>, _) = match ids {
             Some(ids) => {
                 let found = ids
                     .into_iter()
@@ -217,14 +221,25 @@ async fn select(
             }
             None => history.page(&conditions, cursor)?,
         };
-        let progress = FailedJobProgress {
+        let mut progress = FailedJobProgress {
             start: cursor.rewound().to_string(),
             next: next.map(|next| next.to_string()),
             ..FailedJobProgress::default()
         };
+        if conditions.limit.is_some() {
+            progress.jobs = jobs.iter().map(selected_job).collect();
+        }
         Ok((jobs, progress))
     };
     read_queue_history(local, queue, read).await
+}
+
+fn selected_job(job: &FailedJob) -> SelectedJob {
+    SelectedJob {
+        id: message_id(job.id),
+        key: job.key.clone(),
+        retryable: job.body_bytes.is_some() && !job.is_past_deadline,
+    }
 }
 
 fn parse_ids(ids: &[String]) -> Result<BTreeSet<JobId>, Problem> {

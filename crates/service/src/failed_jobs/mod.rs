@@ -4,6 +4,7 @@
 
 pub(crate) mod actions;
 pub(crate) mod alarm;
+mod ascending;
 pub(crate) mod causes;
 mod id_cache;
 pub(crate) mod resolve;

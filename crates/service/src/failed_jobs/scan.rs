@@ -1,12 +1,17 @@
 //! Finds the unresolved failed jobs in a queue's history.
 
-use std::{collections::VecDeque, fmt, io, ops::Range, str::FromStr};
+use std::{
+    fmt, io,
+    ops::{Range, RangeInclusive},
+    str::FromStr,
+};
 
-use trellis_api::{Problem, job, search::Filter};
+use trellis_api::{Problem, failed_jobs::PAGE_JOBS_MAX, job, search::Filter};
 use trellis_node::{IndexTerm, MessageHistory, RecordId, StoredRecord};
 use trellis_queue::managed::{CheckedExit, HistorySegment, SegmentKind};
 use trellis_types::{JobId, Timestamp, TubeName};
 
+use super::ascending::AscendingIds;
 use crate::{
     calendar::Calendar,
     history::{
@@ -19,10 +24,6 @@ use crate::{
     messages::scan::{READ_BYTES_MAX, SEEK_COST_BYTES},
 };
 
-/// The maximum number of failed jobs in a page. It is large because each page needs its own scan to
-/// find out which of its jobs have already run again.
-const PAGE_JOBS_MAX: usize = 2_000;
-
 /// A cached list of at least this many failed jobs is expensive to rebuild. If the only change is
 /// that more jobs have failed, the list is reused until it is [`LONG_LIST_AGE_MS`] old.
 const LONG_LIST_JOBS: usize = 1_000;
@@ -34,6 +35,7 @@ pub(crate) struct FailedJob {
     pub(crate) at: Timestamp,
     pub(crate) name: Option<String>,
     pub(crate) error: String,
+    pub(super) key: Option<String>,
     pub(super) framework_id: Option<String>,
     /// Whether its framework would fail a copy without running it.
     pub(super) is_past_deadline: bool,
@@ -50,6 +52,8 @@ pub(super) struct Conditions {
     pub(super) filter: Filter,
     /// The period in which a job must have failed, in milliseconds since 1970.
     pub(super) period: Option<Range<u64>>,
+    /// The most jobs in a page. Default: [`PAGE_JOBS_MAX`].
+    pub(super) limit: Option<usize>,
 }
 
 /// The position from which a scan continues. A scan proceeds by segment and then by job ID.
@@ -188,6 +192,7 @@ impl QueueHistory<'_> {
         cursor: Cursor,
     ) -> io::Result<(Vec<FailedJob>, Option<Cursor>)> {
         let cursor = self.follow_move(cursor);
+        let limit = conditions.limit.unwrap_or(PAGE_JOBS_MAX);
         let (mut jobs, mut bytes) = (Vec::new(), 0);
         for &(segment, summary) in self
             .segments
@@ -200,37 +205,27 @@ impl QueueHistory<'_> {
             } else {
                 0
             };
-            // A segment is read from its highest job ID down, so the oldest jobs come last.
-            let (mut oldest, mut has_more) = (VecDeque::new(), false);
-            self.scan_candidates(segment, summary, &mut |stored| {
-                let id = stored.record.job;
-                if id.0 > after && stored.sort_key() < cursor.end {
-                    oldest.push_front(id);
-                    has_more |= oldest.len() > READ_BYTES_MAX / SEEK_COST_BYTES;
-                    oldest.truncate(READ_BYTES_MAX / SEEK_COST_BYTES);
-                }
-                id.0 > after
-            })?;
-            for id in oldest {
-                if jobs.len() >= PAGE_JOBS_MAX || bytes >= READ_BYTES_MAX {
-                    has_more = true;
-                    break;
+            let first = summary.lowest_job.max(after.saturating_add(1));
+            let mut candidates = AscendingIds::new(first..=summary.highest_job);
+            let scan = |ids: RangeInclusive<u64>, visit: &mut dyn FnMut(JobId) -> bool| {
+                self.scan_candidates(segment, summary, ids, &mut |stored| {
+                    stored.sort_key() >= cursor.end || visit(stored.record.job)
+                })
+            };
+            while let Some(id) = candidates.next(scan)? {
+                if jobs.len() >= limit || bytes >= READ_BYTES_MAX {
+                    let next = Cursor {
+                        segment,
+                        after,
+                        ..cursor
+                    };
+                    return Ok((jobs, Some(next)));
                 }
                 if let Some(stored) = self.unresolved_exit(id)? {
                     bytes += stored.kept_bytes();
                     jobs.extend(self.select(stored, conditions));
                 }
                 (after, bytes) = (id.0, bytes + SEEK_COST_BYTES);
-            }
-            if has_more {
-                return Ok((
-                    jobs,
-                    Some(Cursor {
-                        segment,
-                        after,
-                        ..cursor
-                    }),
-                ));
             }
         }
         Ok((jobs, None))
@@ -284,7 +279,7 @@ impl QueueHistory<'_> {
             .filter(|(_, segment)| segment.failed_jobs.is_some())
         {
             let mut result = Ok(None);
-            self.scan_candidates(number, segment, &mut |mut stored| {
+            self.scan_candidates(number, segment, 1..=u64::MAX, &mut |mut stored| {
                 bytes += SEEK_COST_BYTES + stored.kept_bytes();
                 result = amend_from_history(&mut stored, self.reader, &self.segments);
                 if let Ok(None) = result
@@ -317,27 +312,28 @@ impl QueueHistory<'_> {
     }
 
     /// Visits the records in a history segment that may describe the deletion of an unresolved
-    /// failed job. The caller must check each one.
+    /// failed job with one of these `ids`, highest first. The caller must check each one.
     fn scan_candidates(
         &self,
         number: u64,
         segment: HistorySegment,
+        ids: RangeInclusive<u64>,
         visit: &mut dyn FnMut(StoredRecord) -> bool,
     ) -> io::Result<()> {
         if segment.failed_jobs == Some(0) {
             return Ok(());
         }
         let term = segment.failed_jobs.map(|_| IndexTerm::FAILED);
-        self.reader
-            .scan(number, term, RecordId::FIRST, &mut |stored| {
-                !stored.is_final() || visit(stored)
-            })
+        let from = RecordId::first_of(JobId(*ids.end()));
+        self.reader.scan(number, term, from, &mut |stored| {
+            ids.contains(&stored.record.job.0) && (!stored.is_final() || visit(stored))
+        })
     }
 
     fn select(
         &self,
         stored: StoredRecord,
-        Conditions { filter, period }: &Conditions,
+        Conditions { filter, period, .. }: &Conditions,
     ) -> Option<FailedJob> {
         let record = &stored.record;
         let exit = record.exit.as_ref().filter(|_| record.is_failed_job())?;
@@ -350,6 +346,7 @@ impl QueueHistory<'_> {
             at: record.at,
             name: identity::name(&stored),
             error: exit.error.clone(),
+            key: exit.key.clone(),
             framework_id: identity::framework_id(&stored),
             is_past_deadline: job::is_past_deadline(&stored.body, self.calendar.unix_ms(self.now)),
             created: exit.created,

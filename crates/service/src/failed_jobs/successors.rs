@@ -2,7 +2,7 @@
 //! needs no retry. It is either a copy that Trellis has sent, or a later job with the same
 //! *framework ID*: the ID that a framework such as Laravel writes into the body.
 
-use std::{collections::BTreeMap, io, time::Duration};
+use std::{collections::BTreeMap, io, ops::Range, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 use trellis_api::{Problem, fields::parse_id, history::RESENT_FROM, job};
@@ -10,9 +10,12 @@ use trellis_node::{RecordId, StoredRecord};
 use trellis_queue::managed::{ExitReason, FailureResolution};
 use trellis_types::{JobId, Timestamp, TubeName, limits};
 
-use super::scan::{FailedJob, QueueHistory};
+use super::scan::{FailedJob, QueueHistory, read_queue_history};
 use crate::{
-    history::identity,
+    history::{
+        identity,
+        job_index::{JobIndex, Link, QueueCounters},
+    },
     local::{LocalQueues, StateView},
     messages::{
         scan::{BODIES_PER_READ, READ_BYTES_MAX, examine_bodies},
@@ -40,8 +43,8 @@ pub(super) enum Finding {
     Unchecked(&'static str),
 }
 
-/// A search for later jobs that repeat the work of a set of failed jobs. Its memory use depends on
-/// the size of that set, and not on the number of jobs that it examines.
+/// A search for later jobs that repeat the work of a set of failed jobs. Apart from its bounded
+/// index, its memory use depends on the size of that set, and not on the jobs that it examines.
 #[derive(Default)]
 pub(super) struct Successors {
     /// For each failed job, whether a copy of it has been found.
@@ -52,12 +55,17 @@ pub(super) struct Successors {
     /// For each framework-assigned ID, the latest job that was delivered and then deleted without
     /// an acknowledgement. Such a job may or may not have run.
     latest_deleted: BTreeMap<String, JobId>,
-    largest_body: u32,
+    /// Twice the size of the largest failed job. A larger job is not taken for a rerun.
+    rerun_bytes_max: u32,
     /// The latest job that might be a rerun of a failed job, but cannot be checked because its body
-    /// was not kept. Jobs more than twice the size of the largest failed job are ignored.
+    /// was not kept.
     latest_unreadable: Option<JobId>,
     checked_since: Timestamp,
     is_cut: bool,
+    /// The ascending ranges of the job IDs to examine.
+    ranges: Arc<Vec<Range<u64>>>,
+    /// Receives the examined jobs.
+    index: JobIndex,
 }
 
 impl Successors {
@@ -65,13 +73,59 @@ impl Successors {
         let mut search = Self::default();
         for job in jobs {
             search.has_copy.insert(job.id, false);
-            search.largest_body = search.largest_body.max(job.body_bytes.unwrap_or(0));
+            let bytes = job.body_bytes.unwrap_or(0).saturating_mul(2);
+            search.rerun_bytes_max = search.rerun_bytes_max.max(bytes);
             if let Some(id) = &job.framework_id {
                 let latest = search.latest.entry(id.clone()).or_insert(job.id);
                 *latest = job.id.max(*latest);
             }
         }
+        search.ranges = Arc::new(Vec::from_iter(search.first().map(|first| first..u64::MAX)));
         search
+    }
+
+    /// Searches the queue and its history. The queue's [`JobIndex`] lets the search skip the jobs
+    /// that an earlier one has examined.
+    pub(super) async fn search(
+        local: &LocalQueues,
+        queue: &TubeName,
+        jobs: &[FailedJob],
+    ) -> Result<Self, Problem> {
+        let mut search = Self::of(jobs);
+        let Some(first) = search.first() else {
+            return Ok(search);
+        };
+        let mut cache = local.scan_cache().lock(queue).await;
+        let name = queue.clone();
+        let read_counters = move |replica: &StateView<'_>| {
+            let managed = replica.machine.queue(&name, replica.now)?.managed?;
+            let counters = QueueCounters {
+                version: managed.version,
+                moved_in: managed.totals.moved_in,
+            };
+            Some((counters, replica.machine.next_job_id(), replica.now))
+        };
+        let found = local.read_linearizable(read_counters).await?;
+        let (counters, next_job, at) = found.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
+        let needs_ids = !search.latest.is_empty();
+        let index = std::mem::take(&mut cache.job_index);
+        let index = index.for_search(counters, first, needs_ids, cache.index_bytes_max());
+        search.ranges = Arc::new(index.ranges(first, search.links()));
+        search.latest_unreadable = index.latest_unreadable(search.rerun_bytes_max);
+        search.index = index;
+
+        // History comes last, so that a job that finishes in between is not missed.
+        search.add_live(local, queue, at).await?;
+        let read = move |history: &QueueHistory<'_>| {
+            search.add_finished(history, Timestamp(0))?;
+            Ok(search)
+        };
+        let mut search = read_queue_history(local, queue, read).await?;
+        if !search.is_cut {
+            search.index.complete(first..next_job.0);
+        }
+        cache.job_index = std::mem::take(&mut search.index);
+        Ok(search)
     }
 
     pub(super) fn finding(&self, job: &FailedJob) -> Finding {
@@ -94,24 +148,28 @@ impl Successors {
         }
     }
 
-    /// Examines the jobs that are still in the queue. Call this before [`Self::add_finished`], so
-    /// that a job that finishes between the two calls is not missed.
-    pub(super) async fn add_live(
+    /// Examines the jobs that are still in the queue, after a linearizable read at the time `at`.
+    async fn add_live(
         &mut self,
         local: &LocalQueues,
         queue: &TubeName,
+        at: Timestamp,
     ) -> Result<(), Problem> {
         let deadline = Instant::now() + LIVE_TIMEOUT;
-        let (at, mut next) = (local.catch_up().await?, self.oldest());
+        let mut next = Some(JobId(0));
         while let Some(after) = next.filter(|_| Instant::now() < deadline) {
             let queue = queue.clone();
+            let ranges = Arc::clone(&self.ranges);
             let read = move |replica: &StateView<'_>| {
-                let (mut views, mut jobs) = (
-                    Vec::new(),
-                    replica.machine.jobs_after(after, &queue).enumerate(),
-                );
+                let rest = ranges.iter().filter(|ids| ids.end > after.0);
+                let jobs = rest.flat_map(|ids| {
+                    let after = after.max(JobId(ids.start - 1));
+                    let jobs = replica.machine.jobs_after(after, &queue);
+                    jobs.take_while(move |(id, _)| id.0 < ids.end)
+                });
+                let mut views = Vec::new();
                 let mut bytes = 0;
-                let last = jobs.find_map(|(examined, (id, is_own))| {
+                let last = jobs.enumerate().find_map(|(examined, (id, is_own))| {
                     if is_own && let Some(view) = replica.machine.message(id) {
                         bytes += view.body_bytes as usize;
                         views.push(view);
@@ -124,9 +182,9 @@ impl Successors {
             let messages;
             (messages, next) = local.read_page_after(at, read).await?;
             for (view, _) in &messages {
-                self.add_labels(&view.labels);
+                self.add_labels(view.job, &view.labels);
             }
-            if !self.latest.is_empty() {
+            if self.needs_framework_ids() {
                 let ids = examine_bodies(local, messages, usize::MAX, |view, content| {
                     Some((view.job, job::framework_id_of(content?.body)?))
                 });
@@ -146,12 +204,12 @@ impl Successors {
         since: Timestamp,
     ) -> io::Result<()> {
         self.checked_since = history.checked_since.unwrap_or(Timestamp(u64::MAX));
-        let Some(oldest) = self.oldest() else {
-            return Ok(());
-        };
+        let ranges = Arc::clone(&self.ranges);
         let mut bytes = 0;
         for (number, segment) in history.segments.iter().rev() {
-            if segment.last_at < since || segment.highest_job <= oldest.0 {
+            let start = ranges.partition_point(|ids| ids.end <= segment.lowest_job);
+            let end = ranges.partition_point(|ids| ids.start <= segment.highest_job);
+            if segment.last_at < since || start >= end {
                 continue;
             }
             if bytes > HISTORY_BYTES_MAX {
@@ -159,20 +217,34 @@ impl Successors {
                 break;
             }
             bytes += segment.bytes;
-            history
-                .reader
-                .scan(*number, None, RecordId::FIRST, &mut |stored| {
-                    if stored.record.at >= since {
+            for ids in &ranges[start..end] {
+                let from = RecordId::first_of(JobId(ids.end - 1));
+                history.reader.scan(*number, None, from, &mut |stored| {
+                    let is_in_range = ids.contains(&stored.record.job.0);
+                    if is_in_range && stored.record.at >= since {
                         self.add_record(&stored);
                     }
-                    stored.record.job > oldest
+                    is_in_range
                 })?;
+            }
         }
         Ok(())
     }
 
-    fn oldest(&self) -> Option<JobId> {
-        self.has_copy.keys().next().copied()
+    /// Returns the lowest ID that a successor can have.
+    fn first(&self) -> Option<u64> {
+        self.has_copy.keys().next().map(|oldest| oldest.0 + 1)
+    }
+
+    /// Returns the links to look for, each with the job that a match must be later than.
+    fn links(&self) -> impl Iterator<Item = (Link<'_>, JobId)> {
+        let copies = self.has_copy.keys().map(|job| (Link::CopyOf(*job), *job));
+        let reruns = self.latest.iter();
+        copies.chain(reruns.map(|(id, latest)| (Link::FrameworkId(id), *latest)))
+    }
+
+    fn needs_framework_ids(&self) -> bool {
+        !self.latest.is_empty() || self.index.has_framework_ids()
     }
 
     fn add_record(&mut self, stored: &StoredRecord) {
@@ -183,8 +255,11 @@ impl Successors {
             // The job may have run: if a worker deletes a job after its reservation has ended, the
             // record is the same as if an operator had deleted it.
             ExitReason::Deleted if exit.attempts > 0 => {
-                let id = identity::framework_id(stored).filter(|id| self.latest.contains_key(id));
-                if let Some(id) = id {
+                let Some(id) = identity::framework_id(stored) else {
+                    return;
+                };
+                self.index.add(record.job, Link::FrameworkId(&id));
+                if self.latest.contains_key(&id) {
                     let latest = self.latest_deleted.entry(id).or_insert(record.job);
                     *latest = record.job.max(*latest);
                 }
@@ -192,19 +267,23 @@ impl Successors {
             }
             ExitReason::Deleted | ExitReason::Dropped | ExitReason::Expired => return,
         }
-        self.add_labels(&exit.labels);
-        if self.latest.is_empty() {
+        self.add_labels(record.job, &exit.labels);
+        if !self.needs_framework_ids() {
             return;
         }
         if let Some(id) = identity::framework_id(stored) {
             self.add_framework_id(record.job, &id);
-        } else if !exit.keeps_body && exit.body_bytes / 2 <= self.largest_body {
-            self.latest_unreadable = self.latest_unreadable.max(Some(record.job));
+        } else if !exit.keeps_body {
+            self.index.add_unreadable(record.job, exit.body_bytes);
+            if exit.body_bytes <= self.rerun_bytes_max {
+                self.latest_unreadable = self.latest_unreadable.max(Some(record.job));
+            }
         }
     }
 
-    fn add_labels(&mut self, labels: &[(String, String)]) {
+    fn add_labels(&mut self, job: JobId, labels: &[(String, String)]) {
         if let Some(original) = original_of(labels) {
+            self.index.add(job, Link::CopyOf(original));
             self.has_copy
                 .entry(original)
                 .and_modify(|has_copy| *has_copy = true);
@@ -212,6 +291,7 @@ impl Successors {
     }
 
     fn add_framework_id(&mut self, job: JobId, id: &str) {
+        self.index.add(job, Link::FrameworkId(id));
         if let Some(latest) = self.latest.get_mut(id) {
             *latest = job.max(*latest);
         }

@@ -1,6 +1,6 @@
-//! A per-queue cache for the scans that count jobs by name and by cause. Dashboards repeat these
-//! scans, and the cache avoids reading the same bodies each time. This is safe because bodies and
-//! history records never change.
+//! A per-queue cache for the scans that count jobs by name and by cause, and for retries of failed
+//! jobs. Dashboards and the pages of a retry repeat these scans, and the cache avoids reading the
+//! same bodies each time. This is safe because bodies and history records never change.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -16,7 +16,7 @@ use tokio::{
 use trellis_api::names::JobNames;
 use trellis_types::{JobId, Timestamp, TubeName};
 
-use super::summary::SegmentSummary;
+use super::{job_index::JobIndex, summary::SegmentSummary};
 use crate::budget::{Budget, Capacity, Permit};
 
 /// A queue's cache is discarded after it has been unused for this long.
@@ -44,6 +44,7 @@ pub(crate) struct QueueCache {
     pub(crate) names_without_error: KnownNames,
     pub(super) segments: BTreeMap<u64, SegmentSummary>,
     pub(crate) failed_jobs: FailedJobList,
+    pub(crate) job_index: JobIndex,
     /// The latest counts by name, and when their scan began.
     pub(super) latest: Option<(Instant, JobNames)>,
     memory: Permit,
@@ -142,8 +143,16 @@ impl QueueCache {
             .values()
             .map(SegmentSummary::memory_bytes)
             .chain(failures)
+            .chain([self.job_index.memory_bytes()])
             .chain([&self.names, &self.names_without_error].map(KnownNames::memory_bytes))
             .sum()
+    }
+}
+
+impl CacheGuard {
+    /// Returns the limit of the [`JobIndex`], which leaves room for the rest of the cache.
+    pub(crate) fn index_bytes_max(&self) -> usize {
+        self.bytes_max / 2
     }
 }
 

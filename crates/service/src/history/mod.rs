@@ -4,6 +4,7 @@
 pub(crate) mod cache;
 pub(crate) mod copy;
 pub(crate) mod identity;
+pub(crate) mod job_index;
 pub(crate) mod names;
 pub(crate) mod render;
 pub(crate) mod report;

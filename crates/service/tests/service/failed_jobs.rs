@@ -444,3 +444,97 @@ fn a_job_too_large_for_history_keeps_its_name_and_is_resolved_by_a_later_run() {
     assert_eq!(progress["without_body"], 1);
     assert_eq!(tube.get("")["ready"], 0);
 }
+
+#[test]
+fn a_retry_sees_what_has_happened_since_an_earlier_request() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    for uuid in ["open", "done", "waiting", "finishing", "purged", "moved"] {
+        tube.fail(job("Charge", uuid));
+    }
+    let send = |path: &str, uuid: &str| {
+        let sent = tube.call("POST", path, json!({"body": job("Charge", uuid)}));
+        sent["messages"][0]["id"]
+            .as_str()
+            .expect("an ID")
+            .to_owned()
+    };
+    group.create_queue("other");
+    let moved = send("/v1/queues/other/messages", "moved");
+    send("/messages", "finishing");
+    let purged = send("/messages", "purged");
+    let dry_run = || tube.retry(json!({"all": true, "dry_run": true}));
+    assert_eq!(dry_run(), json!([4, 2, 0]));
+
+    tube.work(None);
+    tube.call(
+        "POST",
+        "/actions",
+        json!({"action": "delete", "ids": [purged]}),
+    );
+    assert_eq!(dry_run(), json!([5, 1, 0]));
+    tube.succeed(job("Charge", "done"));
+    send("/messages", "waiting");
+    for _ in 0..2 {
+        assert_eq!(dry_run(), json!([3, 3, 0]));
+    }
+    // A moved job keeps its ID, which is lower than those that the earlier requests have examined.
+    let action = json!({"action": "move", "ids": [moved], "to": "far"});
+    tube.call("POST", "/v1/queues/other/actions", action);
+    assert_eq!(tube.retry(json!({"all": true})), json!([2, 4, 0]));
+}
+
+#[test]
+fn a_limit_selects_the_oldest_jobs_and_lists_them() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    let late = tube.fail(json!({"displayName": "Charge", "uuid": "late", "retryUntil": 1}));
+    let [second, third] = [2, 3].map(|uuid| tube.fail(job("Charge", uuid)));
+    let page = tube.call(
+        "POST",
+        "/failed-jobs/retry",
+        json!({"all": true, "limit": 2}),
+    );
+    let jobs = json!([{"id": late, "retryable": false}, {"id": second, "retryable": true}]);
+    assert_eq!(page["jobs"], jobs);
+    tube.assert_unresolved(2);
+    let rest = json!({"all": true, "limit": 2, "cursor": page["next"]});
+    let page = tube.call("POST", "/failed-jobs/dismiss", rest);
+    assert_eq!(page["jobs"], json!([{"id": third, "retryable": true}]));
+    assert_eq!(page["next"], Value::Null);
+
+    for body in [
+        json!({"all": true, "limit": 0}),
+        json!({"ids": [late], "limit": 1}),
+    ] {
+        let raw = request("POST", "/failed-jobs/dismiss", &body);
+        let response = group.call_raw(&Caller::node(), &raw);
+        let problem: Value = parse_json(response.body()).expect("an error");
+        assert!(response.status().is_client_error() && problem.to_string().contains("limit"));
+    }
+    tube.assert_unresolved(1);
+}
+
+#[test]
+fn one_search_finds_several_uuids_in_waiting_and_finished_jobs() {
+    let [group, _owner] = Group::pair();
+    let tube = Tube::new(&group);
+    tube.call("PATCH", "", json!({"history_bytes": 65_536}));
+    let uuid = |digit: u8| format!("0000000{digit}-aaaa-4bbb-8ccc-dddddddddddd");
+    tube.fail(job("Charge", uuid(1)));
+    tube.fail(job("Charge", uuid(9)));
+    // History keeps only a prefix of this body.
+    tube.fail(json!({"displayName": "Charge", "uuid": uuid(2), "x": "x".repeat(40_000)}));
+    tube.send(json!([uuid(1), uuid(3)]));
+    tube.send(job("Charge", uuid(8)));
+    let found = tube.get(&format!(
+        "/search?uuids={}",
+        [1, 2, 3, 4].map(uuid).join(",")
+    ));
+    let messages = found["messages"].as_array().expect("a list");
+    let uuids: Value = messages
+        .iter()
+        .map(|message| message["uuids"].clone())
+        .collect();
+    assert_eq!(uuids, json!([[uuid(1), uuid(3)], [uuid(2)], [uuid(1)]]));
+}
