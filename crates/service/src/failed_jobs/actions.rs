@@ -140,7 +140,8 @@ pub(crate) async fn dismiss(
     let has_ids = selection.ids.as_ref().is_some_and(|ids| !ids.is_empty());
     let has_period = selection.since.is_some() || selection.until.is_some();
     let has_condition = has_ids || has_period || !selection.filter.clone().check()?.is_empty();
-    if selection.expired && !has_condition {
+    // Expired jobs can only be dismissed together, so `select` refuses them with a limit.
+    if selection.expired && !has_condition && selection.limit.is_none() {
         return Ok(FailedJobProgress {
             done: dismiss_expired(cx.local, &request.path, selection.dry_run).await?,
             start: Cursor::default().to_string(),

@@ -512,6 +512,10 @@ fn a_limit_selects_the_oldest_jobs_and_lists_them() {
         let problem: Value = parse_json(response.body()).expect("an error");
         assert!(response.status().is_client_error() && problem.to_string().contains("limit"));
     }
+    let expired = json!({"expired": true, "limit": 1});
+    let raw = request("POST", "/failed-jobs/dismiss", &expired);
+    let response = group.call_raw(&Caller::node(), &raw);
+    assert!(response.status().is_client_error());
     tube.assert_unresolved(1);
 }
 
