@@ -73,7 +73,9 @@ impl AuditPolicy {
                     return None;
                 }
                 logged(
-                    Only(&["ids", "filter", "since", "until", "all", "force", "expired"]),
+                    Only(&[
+                        "ids", "filter", "since", "until", "all", "force", "expired", "limit",
+                    ]),
                     CountSource::FailedJobProgress,
                 )
             }
@@ -151,6 +153,13 @@ mod tests {
     use trellis_api::{Workload, routes::ROUTES, tokens::Access};
 
     use super::*;
+
+    #[test]
+    fn the_limit_of_a_retry_is_logged() {
+        let policy = AuditPolicy::of(OperationId::RetryFailedJobs, &RawRequest::default());
+        let fields = policy.expect("a policy").fields;
+        assert!(matches!(fields, LoggedFields::Only(names) if names.contains(&"limit")));
+    }
 
     #[test]
     fn every_administrative_change_is_logged() {
