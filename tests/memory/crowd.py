@@ -14,6 +14,8 @@ from clients import HOST
 REPLY_TIMEOUT_S = 90
 CONNECTS_PER_TURN = 100
 PIECE_BYTES = 1 << 16
+# From linux/tcp.h. A Python that was built with old kernel headers does not define it.
+TCP_NOTSENT_LOWAT = 25
 
 
 @dataclass(frozen=True)
@@ -98,7 +100,7 @@ class Client:
         self.socket.setblocking(False)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         # The clients' own buffers must not use up the machine's memory for TCP.
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, PIECE_BYTES // 4)
+        self.socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, PIECE_BYTES // 4)
         if not self.script.reads:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         # A reset frees the port at once, and discards what the node has not read.
