@@ -118,12 +118,7 @@ impl Collector for Metrics {
             let mut metric =
                 encoder.encode_descriptor(family.name, family.help, None, family.kind)?;
             for Series { labels, value } in &family.series {
-                // The encoder would write an empty set of labels as `{}`.
-                if labels.is_empty() {
-                    value.encode(&mut metric)?;
-                } else {
-                    value.encode(&mut metric.encode_family(labels)?)?;
-                }
+                value.encode(&mut metric.encode_family(labels)?)?;
             }
         }
         Ok(())
@@ -142,8 +137,10 @@ impl Value {
 
 fn encode_histogram(metric: &mut MetricEncoder<'_>, times: &Histogram) -> fmt::Result {
     let seconds = |ms: u64| ms as f64 / 1_000.0;
-    // The encoder writes `f64::MAX` as `+Inf`.
-    let bounds = BUCKET_BOUNDS_MS.map(seconds).into_iter().chain([f64::MAX]);
+    let bounds = BUCKET_BOUNDS_MS
+        .map(seconds)
+        .into_iter()
+        .chain([f64::INFINITY]);
     let buckets: Vec<_> = bounds.zip(times.buckets).collect();
     metric.encode_histogram::<NoLabelSet>(seconds(times.sum_ms), times.count(), &buckets, None)
 }
