@@ -231,8 +231,10 @@ fn purging_frees_disk_space() {
     runtime
         .block_on(node.store.log.purge(snapshot.into()))
         .unwrap();
-    // The purged segments are freed by the write that follows the purge.
+    // The purged segments are freed by the write that follows the purge. The purge is not awaited,
+    // so the first entry can share its write.
     node.put("y");
+    node.put("z");
     eventually(size, |size| *size < 5_000_000);
     assert_eq!(dir.failures(), [""; 0]);
 }
