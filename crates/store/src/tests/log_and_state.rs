@@ -233,8 +233,11 @@ fn purging_frees_disk_space() {
         .unwrap();
     // The purged segments are freed by the write that follows the purge. The purge is not awaited,
     // so the first entry can share its write.
-    node.put("y");
-    node.put("z");
+    for index in [301, 302] {
+        runtime
+            .block_on(append(&mut node.store.log, vec![entry(index, 10)]))
+            .unwrap();
+    }
     eventually(size, |size| *size < 5_000_000);
     assert_eq!(dir.failures(), [""; 0]);
 }
