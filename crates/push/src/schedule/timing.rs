@@ -124,9 +124,8 @@ impl Timing {
 
     /// Returns the first run time after `now`, or `None` if a one-time schedule has passed.
     ///
-    /// A fixed time that a clock change skips runs right after the gap, and one that occurs twice
-    /// runs at its first occurrence. Expressions with `*` or `/` in the minute or hour field follow
-    /// elapsed time instead.
+    /// A time that a clock change skips runs right after the gap, and one that occurs twice runs at
+    /// its first occurrence. An interval that runs in every hour follows elapsed time instead.
     pub fn next_after(&self, now: i64, rules: &ZoneRules) -> Result<Option<i64>, TimingError> {
         let (cron, zone) = match self {
             Self::At { at } => return Ok(Some(*at).filter(|at| *at > now)),
@@ -153,8 +152,7 @@ impl Timing {
         if zone == "UTC" {
             return None;
         }
-        let pattern = parse(cron).ok()?.pattern;
-        if (0..24).all(|hour| pattern.hour_match(hour).unwrap_or(false)) {
+        if runs_in_every_hour(&parse(cron).ok()?) {
             return None;
         }
         find_zone(zone, rules).ok()
@@ -189,10 +187,23 @@ fn normalize(cron: String) -> Result<String, TimingError> {
 }
 
 fn parse(cron: &str) -> Result<Cron, TimingError> {
+    let parsed = parse_with(cron, FixedTimeRule::NoWildcard)?;
+    if runs_in_every_hour(&parsed) {
+        return Ok(parsed);
+    }
+    // As an interval, `0 2-22/12 * * *` would lose or repeat its run at 02:00 when clocks change.
+    parse_with(cron, FixedTimeRule::All)
+}
+
+fn runs_in_every_hour(cron: &Cron) -> bool {
+    (0..24).all(|hour| cron.pattern.hour_match(hour).unwrap_or(false))
+}
+
+fn parse_with(cron: &str, rule: FixedTimeRule) -> Result<Cron, TimingError> {
     let parser = CronParser::builder()
         .seconds(Seconds::Disallowed)
         .year(Year::Disallowed)
-        .fixed_time_rule(FixedTimeRule::NoWildcard)
+        .fixed_time_rule(rule)
         .build();
     let parsed = parser.parse(cron);
     parsed.map_err(|error| TimingError::Cron(cron.to_owned(), error.to_string()))
@@ -256,6 +267,23 @@ mod tests {
             "2027-11-01T12:00:00Z",
         );
         assert_eq!(found, ["2027-10-31T00:30:00Z", "2027-11-01T01:30:00Z"]);
+    }
+
+    #[test]
+    fn steps_in_some_hours_run_at_each_local_time_once_across_clock_changes() {
+        let spring = ("2027-03-27T22:59:00Z", "2027-03-28T21:59:00Z");
+        let autumn = ("2027-10-30T21:59:00Z", "2027-10-31T22:59:00Z");
+        // All runs in the skipped hour become one.
+        for (cron, in_spring, in_autumn) in [
+            ("0 2-22/12 * * *", 2, 2),
+            ("0 */2 * * *", 12, 12),
+            ("*/30 2 * * *", 1, 2),
+        ] {
+            for ((from, to), runs) in [(spring, in_spring), (autumn, in_autumn)] {
+                let found = times(cron, "Europe/Berlin", from, to);
+                assert_eq!(found.len(), runs, "{cron}: {found:?}");
+            }
+        }
     }
 
     #[test]
