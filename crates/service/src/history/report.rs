@@ -251,6 +251,30 @@ pub(super) fn amend(record: &mut HistoryRecord, report: &Attempt) {
     }
 }
 
+/// What the later records of a job add to an earlier one.
+#[derive(Default)]
+struct Amendments {
+    report: Option<Attempt>,
+    resolution: Option<FailureResolution>,
+}
+
+impl Amendments {
+    /// Records must be added newest first.
+    fn add(&mut self, later: &HistoryRecord) {
+        if self.report.is_none() {
+            self.report = report_in(later).cloned();
+        }
+        self.resolution = self.resolution.or(later.resolution());
+    }
+
+    /// Returns how the job's failure was resolved, if it was.
+    fn apply_to(self, record: &mut HistoryRecord) -> Option<FailureResolution> {
+        let resolution = self.resolution.or(record.resolution());
+        self.report.inspect(|report| amend(record, report));
+        resolution
+    }
+}
+
 /// Updates `stored` with the latest failure report for its job that was recorded after it. Returns
 /// how the job's failure was resolved (for example, by a retry), if it was.
 pub(crate) fn amend_from_history(
@@ -259,21 +283,19 @@ pub(crate) fn amend_from_history(
     segments: &[(u64, HistorySegment)],
 ) -> io::Result<Option<FailureResolution>> {
     let (job, position) = (stored.record.job, stored.sort_key());
-    let (mut report, mut resolution) = (None, None);
+    let mut amendments = Amendments::default();
     for (number, segment) in segments.iter().rev() {
         if *number >= stored.segment && segment.covers(job) {
             reader.scan_message(*number, job, &mut |later| {
                 let is_later = later.sort_key() > position;
-                if is_later && report.is_none() {
-                    report = report_in(&later.record).cloned();
+                if is_later {
+                    amendments.add(&later.record);
                 }
-                resolution = resolution.or(later.record.resolution());
                 is_later
             })?;
         }
     }
-    report.inspect(|report| amend(&mut stored.record, report));
-    Ok(resolution)
+    Ok(amendments.apply_to(&mut stored.record))
 }
 
 /// Returns the history record that was written when the job last left its queue, updated with any
@@ -283,11 +305,12 @@ pub(crate) fn amended_exit(
     segments: &[(u64, HistorySegment)],
     job: JobId,
 ) -> io::Result<Option<(StoredRecord, Option<FailureResolution>)>> {
-    let Some(mut stored) = last_exit(reader, segments, job)? else {
-        return Ok(None);
-    };
-    let resolution = amend_from_history(&mut stored, reader, segments)?;
-    Ok(Some((stored, resolution)))
+    let mut amendments = Amendments::default();
+    let found = scan_to_last_exit(reader, segments, job, &mut |later| amendments.add(later))?;
+    Ok(found.map(|mut stored| {
+        let resolution = amendments.apply_to(&mut stored.record);
+        (stored, resolution)
+    }))
 }
 
 /// `with_size` is false for a segment that does not count the size of its failed jobs.
@@ -314,6 +337,16 @@ pub(super) fn last_exit(
     segments: &[(u64, HistorySegment)],
     job: JobId,
 ) -> io::Result<Option<StoredRecord>> {
+    scan_to_last_exit(reader, segments, job, &mut |_| {})
+}
+
+/// Like [`last_exit`], but also visits the records after that exit, newest first.
+fn scan_to_last_exit(
+    reader: &MessageHistory,
+    segments: &[(u64, HistorySegment)],
+    job: JobId,
+    visit_later: &mut dyn FnMut(&HistoryRecord),
+) -> io::Result<Option<StoredRecord>> {
     let mut found = None;
     for (number, _) in segments
         .iter()
@@ -321,7 +354,11 @@ pub(super) fn last_exit(
         .filter(|(_, candidate)| candidate.covers(job))
     {
         reader.scan_message(*number, job, &mut |stored| {
-            found = Some(stored).filter(|candidate| candidate.record.exit.is_some());
+            if stored.record.exit.is_some() {
+                found = Some(stored);
+            } else {
+                visit_later(&stored.record);
+            }
             found.is_none()
         })?;
         if found.is_some() {
