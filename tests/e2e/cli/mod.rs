@@ -20,6 +20,7 @@ mod on_call;
 mod project;
 mod proxy;
 mod relocation;
+mod requests;
 mod running_jobs;
 mod shards;
 mod slips;

@@ -108,19 +108,38 @@ impl FaultProxy {
 /// Starts a proxy for `server` that closes a connection at each request that starts with `request`,
 /// and returns its address.
 pub(crate) fn drop_requests(server: SocketAddr, request: &'static str) -> SocketAddr {
+    relay(server, move |bytes| !bytes.starts_with(request.as_bytes()))
+}
+
+/// Starts a proxy for `server`. Returns its address, and the number of requests so far.
+pub(super) fn count_requests(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
+    let count = Arc::new(AtomicUsize::new(0));
+    let shared = Arc::clone(&count);
+    let address = relay(server, move |bytes| {
+        if bytes.starts_with(b"GET /") || bytes.starts_with(b"POST /") {
+            shared.fetch_add(1, SeqCst);
+        }
+        true
+    });
+    (address, count)
+}
+
+fn relay(
+    server: SocketAddr,
+    should_forward: impl Fn(&[u8]) -> bool + Clone + Send + 'static,
+) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let forward = move |client: TcpStream| {
         let node = TcpStream::connect(server).expect("the node listens");
         thread::scope(|scope| {
             scope.spawn(|| copy(&node, &client, |_| true));
-            copy(&client, &node, |bytes| {
-                !bytes.starts_with(request.as_bytes())
-            });
+            copy(&client, &node, &should_forward);
         });
     };
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
+            let forward = forward.clone();
             thread::spawn(move || forward(client));
         }
     });

@@ -14,13 +14,13 @@ use trellis_types::shell_word;
 use super::args::WebhooksCommand;
 use crate::{
     args::CommonArgs,
-    client::{ClientError, invalid_response, queue_name},
+    client::{Client, ClientError, invalid_response, queue_name},
     exit::{Exit, Failure},
     output::{
         check_secret_printed, consumer::delivery_problem, format_duration, one_line, print,
         table::align_columns,
     },
-    queues::all_queues,
+    queues::{all_queues, read_concurrently},
 };
 
 /// Runs a subcommand of `trellis webhooks`.
@@ -127,32 +127,20 @@ fn parse_headers(arguments: &[String]) -> Result<BTreeMap<String, String>, Failu
 
 fn list(common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
-    // The consumers stay untyped, so that `--json` keeps the fields of later releases.
-    let mut webhooks = Vec::new();
+    let mut queues = all_queues(&client, "")?;
     // A node of 0.8.0 does not list the kind, so each of its queues is asked.
-    let may_have_webhook = |queue: &QueueSummary| {
+    queues.retain(|queue| {
         queue.managed
             && queue
                 .consumer_kind
                 .is_none_or(|kind| kind == ConsumerKind::Url)
-    };
-    for queue in all_queues(&client, "")?
+    });
+    let consumers = read_concurrently(&queues, |queue| read_webhook(&client, queue))?;
+    let webhooks: Vec<_> = queues
         .into_iter()
-        .filter(may_have_webhook)
-    {
-        let mut details: Value =
-            match client.call(&ShowQueue::request(queue_name(&queue.name)?, ())) {
-                Err(error) if error.has_code(Code::QueueNotFound) => continue,
-                result => result?.parse_as()?,
-            };
-        if let Some(consumer) = details
-            .get_mut("consumer")
-            .filter(|value| value["kind"] == "url")
-        {
-            consumer["queue"] = queue.name.as_str().into();
-            webhooks.push((queue, consumer.take()));
-        }
-    }
+        .zip(consumers)
+        .filter_map(|(queue, consumer)| Some((queue, consumer?)))
+        .collect();
     if common.json {
         let webhooks: Vec<_> = webhooks.into_iter().map(|(_, consumer)| consumer).collect();
         let report = client.with_silent_groups(json!({ "webhooks": webhooks }));
@@ -175,6 +163,20 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
     }
     print(&align_columns(&rows));
     Ok(())
+}
+
+/// The consumer stays untyped, so that `--json` keeps the fields of later releases.
+fn read_webhook(client: &Client, queue: &QueueSummary) -> Result<Option<Value>, Failure> {
+    let mut details: Value = match client.call(&ShowQueue::request(queue_name(&queue.name)?, ())) {
+        Err(error) if error.has_code(Code::QueueNotFound) => return Ok(None),
+        result => result?.parse_as()?,
+    };
+    let consumer = details.get_mut("consumer");
+    let Some(consumer) = consumer.filter(|consumer| consumer["kind"] == "url") else {
+        return Ok(None);
+    };
+    consumer["queue"] = queue.name.as_str().into();
+    Ok(Some(consumer.take()))
 }
 
 /// Formats a new signing secret. The server returns it only once, so without one the text explains

@@ -46,7 +46,7 @@ pub(super) fn list(pattern: &str, state: State, common: &CommonArgs) -> Result<(
         State::Dead => Scope::DeadLetters,
         State::Delayed => Scope::Delayed,
         State::InFlight => Scope::InFlight,
-        _ => Scope::All,
+        _ => Scope::Live,
     };
     let nothing = format!("{pattern} has no messages in this state");
     print_each(

@@ -89,7 +89,7 @@ pub(super) fn list(args: &KeysArgs) -> Result<(), Failure> {
     print_each(
         &client,
         &args.queue,
-        Scope::Managed,
+        Scope::Keys,
         &args.common,
         read,
         format,

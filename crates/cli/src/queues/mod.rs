@@ -3,6 +3,7 @@
 mod args;
 mod bulk;
 mod causes;
+mod concurrent;
 mod configure;
 mod copies;
 mod dead_letter_stage;
@@ -38,6 +39,7 @@ use trellis_api::delivery::Pull;
 
 pub use args::{FilterArgs, PageArgs, QueuesCommand};
 pub use bulk::purge;
+pub(crate) use concurrent::read_concurrently;
 pub(crate) use delete::{Deletion, schedules_of};
 pub use messages::list as messages;
 pub use overview::backlog;

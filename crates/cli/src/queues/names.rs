@@ -16,7 +16,7 @@ pub(super) fn list(pattern: &str, common: &CommonArgs) -> Result<(), Failure> {
     print_each(
         &client,
         pattern,
-        Scope::All,
+        Scope::LiveOrFinished,
         common,
         |queue| client.call(&ListNames::request(queue.clone(), ())),
         |_, found| (!found.names.is_empty()).then(|| format_names(&found)),

@@ -11,6 +11,7 @@ use trellis_api::{
 };
 use trellis_types::{QueuePattern, TubeName};
 
+use super::concurrent::read_concurrently;
 use crate::{
     args::CommonArgs,
     client::{Client, ClientError, Response, queue_name},
@@ -128,9 +129,13 @@ pub(super) fn change_each<T>(
 /// Which of the queues that match a pattern a command has to ask. Each costs a request, and a
 /// cluster may have thousands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(super) enum Scope<'a> {
     All,
-    Managed,
+    Among(&'a BTreeSet<String>),
+    /// Those that have messages, or dead letters in other queues.
+    Live,
+    LiveOrFinished,
+    Keys,
     Delayed,
     InFlight,
     DeadLetters,
@@ -138,18 +143,20 @@ pub(super) enum Scope {
     FailedJobs,
 }
 
-impl Scope {
+impl Scope<'_> {
     pub(super) fn includes(self, queue: &QueueSummary) -> bool {
+        let pending = queue.ready + queue.delayed + queue.in_flight;
+        let dead = queue.dead + queue.buried;
         match self {
             Self::All => true,
-            Self::Managed => queue.managed,
+            Self::Among(names) => names.contains(&queue.name),
+            Self::Live => pending + dead > 0,
+            Self::LiveOrFinished => Self::Live.includes(queue) || Self::History.includes(queue),
+            Self::Keys => queue.managed && Self::Live.includes(queue),
             Self::Delayed => queue.delayed > 0,
             Self::InFlight => queue.in_flight > 0,
             // A queue may hold the dead letters of others in any state.
-            Self::DeadLetters => {
-                let live = queue.ready + queue.delayed + queue.in_flight;
-                queue.dead + queue.buried > 0 || (queue.managed && live > 0)
-            }
+            Self::DeadLetters => dead > 0 || (queue.managed && pending > 0),
             Self::History => queue.keeps_history.unwrap_or(queue.managed),
             Self::FailedJobs => {
                 let is_counted = queue.counts_all_failed_jobs == Some(true)
@@ -160,6 +167,31 @@ impl Scope {
     }
 }
 
+/// Returns the queues in `scope` that match a pattern, or the given name if it is not a pattern.
+fn queues_in_scope(client: &Client, pattern: &str, scope: Scope) -> Result<Vec<TubeName>, Failure> {
+    let QueuePattern::Prefix(prefix) = QueuePattern::new(pattern) else {
+        return Ok(vec![queue_name(pattern)?]);
+    };
+    all_queues(client, prefix)?
+        .iter()
+        .filter(|queue| scope.includes(queue))
+        .map(|queue| queue_name(&queue.name))
+        .collect()
+}
+
+/// Returns `None` if a match of a pattern no longer exists. A plain tube disappears when it becomes
+/// empty.
+fn unless_gone<T>(
+    result: Result<T, ClientError>,
+    queue: &TubeName,
+    pattern: &str,
+) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(error) if error.has_code(Code::QueueNotFound) && queue.as_str() != pattern => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// Returns the result of `read` for one queue, or for each in `scope` that matches a pattern.
 pub(super) fn read_each<T>(
     client: &Client,
@@ -167,21 +199,10 @@ pub(super) fn read_each<T>(
     scope: Scope,
     mut read: impl FnMut(&TubeName) -> Result<T, ClientError>,
 ) -> Result<Vec<(TubeName, T)>, Failure> {
-    let names = match QueuePattern::new(pattern) {
-        QueuePattern::Prefix(prefix) => all_queues(client, prefix)?
-            .into_iter()
-            .filter(|queue| scope.includes(queue))
-            .map(|queue| queue.name)
-            .collect(),
-        QueuePattern::Exact(_) => vec![pattern.to_owned()],
-    };
     let mut results = Vec::new();
-    for name in names {
-        let queue = queue_name(&name)?;
-        match read(&queue) {
-            // A plain tube disappears when it becomes empty.
-            Err(error) if error.has_code(Code::QueueNotFound) && name != pattern => {}
-            result => results.push((queue, result?)),
+    for queue in queues_in_scope(client, pattern, scope)? {
+        if let Some(result) = unless_gone(read(&queue), &queue, pattern)? {
+            results.push((queue, result));
         }
     }
     Ok(results)
@@ -190,17 +211,22 @@ pub(super) fn read_each<T>(
 /// Prints a report on one queue, or a section for each queue that matches a pattern. `format`
 /// returns `None` for a queue with nothing to report. If no queue has anything to report, the text
 /// in `nothing` is printed.
-pub(super) fn print_each<T: DeserializeOwned>(
+pub(super) fn print_each<T: DeserializeOwned + Send>(
     client: &Client,
     pattern: &str,
     scope: Scope,
     common: &CommonArgs,
-    read: impl FnMut(&TubeName) -> Result<Response<T>, ClientError>,
+    read: impl Fn(&TubeName) -> Result<Response<T>, ClientError> + Sync,
     format: impl Fn(&TubeName, T) -> Option<String>,
     nothing: &str,
 ) -> Result<(), Failure> {
     let (mut text, mut all) = (String::new(), BTreeMap::new());
-    for (queue, response) in read_each(client, pattern, scope, read)? {
+    let queues = queues_in_scope(client, pattern, scope)?;
+    let responses = read_concurrently(&queues, |queue| unless_gone(read(queue), queue, pattern))?;
+    for (queue, response) in queues.into_iter().zip(responses) {
+        let Some(response) = response else {
+            continue;
+        };
         if queue.as_str() == pattern {
             return common.print(&response, |found| {
                 format(&queue, found).unwrap_or_else(|| format!("{nothing}\n"))
@@ -249,7 +275,7 @@ mod tests {
             ..QueueSummary::default()
         };
         for scope in [
-            Scope::Managed,
+            Scope::Keys,
             Scope::Delayed,
             Scope::DeadLetters,
             Scope::History,

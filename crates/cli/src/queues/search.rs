@@ -277,9 +277,16 @@ fn search_queues(
             .map(move |stage| (queue, stage))
     });
     let start = (first, first_stage);
+    let scope = if query.only_unresolved {
+        Scope::FailedJobs
+    } else if query.list.state.is_some() {
+        Scope::Live
+    } else {
+        Scope::LiveOrFinished
+    };
     for (queue, stage) in stages.filter(|(queue, stage)| (queue.name.as_str(), *stage) >= start) {
         let name = queue.name.clone();
-        if query.only_unresolved && !Scope::FailedJobs.includes(queue) {
+        if !scope.includes(queue) {
             let history =
                 (queue.history.clone()).unwrap_or_else(|| Coverage::without_history(&name));
             results.histories.insert(name, history);

@@ -1,14 +1,16 @@
 //! The command `trellis queues stats --range`.
 
+use std::collections::BTreeSet;
+
 use trellis_api::{
     Operation as _,
     routes::ShowHistory,
     stats::{Range, Series, SeriesQuery},
 };
-use trellis_types::TubeName;
+use trellis_types::{QueuePattern, TubeName};
 
-use super::patterns::{Scope, print_each};
-use crate::{args::CommonArgs, exit::Failure, output::table::align_columns};
+use super::patterns::{Scope, all_queues, print_each};
+use crate::{args::CommonArgs, client::Client, exit::Failure, output::table::align_columns};
 
 /// The number of numeric columns. The last column holds a maximum, and the others hold sums.
 const COUNTS: usize = 9;
@@ -17,13 +19,14 @@ const PLAIN_COLUMNS: [usize; 3] = [1, 3, 9];
 
 pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
+    let plain_tubes = find_plain_tubes(&client, queue)?;
     let read = |queue: &TubeName| {
         client.call(
             &ShowHistory::request(queue.clone(), ()).with_query(SeriesQuery { range: Some(range) }),
         )
     };
     let format = |queue: &TubeName, series| {
-        let is_plain = matches!(client.queue(queue.as_str()), Ok(Some(found)) if !found.managed);
+        let is_plain = plain_tubes.contains(queue.as_str());
         let note = "a plain tube counts only sent, done and ready; see `trellis tubes convert`\n";
         Some(format_series(series, is_plain) + if is_plain { note } else { "" })
     };
@@ -36,6 +39,16 @@ pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(),
         format,
         "no matching queues",
     )
+}
+
+fn find_plain_tubes(client: &Client, pattern: &str) -> Result<BTreeSet<String>, Failure> {
+    let QueuePattern::Prefix(prefix) = QueuePattern::new(pattern) else {
+        let tube = client.queue(pattern)?.filter(|queue| !queue.managed);
+        return Ok(tube.into_iter().map(|tube| tube.name).collect());
+    };
+    let queues = all_queues(client, prefix)?.into_iter();
+    let tubes = queues.filter(|queue| !queue.managed);
+    Ok(tubes.map(|tube| tube.name).collect())
 }
 
 /// Formats the series as a table. Steps without events are omitted, because a week has 168 steps.

@@ -1,6 +1,6 @@
 //! The command `trellis queues workers`.
 
-use std::iter::once;
+use std::{collections::BTreeSet, iter::once};
 
 use serde_json::json;
 use trellis_api::{
@@ -8,17 +8,21 @@ use trellis_api::{
     routes::ListWorkers,
     workers::{ActiveWorker, Protocol, Worker, WorkerQuery, Workers},
 };
-use trellis_types::TubeName;
+use trellis_types::{QueuePattern, TubeName};
 
 use super::patterns::{Scope, print_each};
 use crate::{
     args::CommonArgs,
+    client::Client,
     exit::Failure,
     output::{format_milliseconds, one_line, table::align_columns, value_text},
 };
 
 /// The maximum number of message IDs in a worker's row.
 const MESSAGES_SHOWN: usize = 3;
+/// The most workers that the API lists, and the most queues that it names for each.
+const LISTED_WORKERS_MAX: usize = 1_000;
+const LISTED_QUEUES_MAX: usize = 20;
 
 pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Result<(), Failure> {
     let limit = Some(limit as usize);
@@ -33,20 +37,44 @@ pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Re
     };
     let read_queue = |queue: &TubeName| {
         let response = read(Some(queue.to_string()))?;
-        if response.parse()?.workers.is_empty() && client.queue(queue.as_str())?.is_none() {
+        let is_named = queue.as_str() == pattern;
+        if is_named
+            && response.parse()?.workers.is_empty()
+            && client.queue(queue.as_str())?.is_none()
+        {
             return Err(client.no_queue(queue.as_str()));
         }
         Ok(response)
     };
+    let served = match QueuePattern::new(&pattern) {
+        QueuePattern::Prefix(_) => find_served_queues(&client)?,
+        QueuePattern::Exact(_) => None,
+    };
     print_each(
         &client,
         &pattern,
-        Scope::All,
+        served.as_ref().map_or(Scope::All, Scope::Among),
         common,
         read_queue,
         |_, found| format_workers(&found),
         nothing,
     )
+}
+
+/// Returns the queues that have workers, or `None` if one response cannot name them all.
+fn find_served_queues(client: &Client) -> Result<Option<BTreeSet<String>>, Failure> {
+    let query = WorkerQuery {
+        queue: None,
+        limit: Some(LISTED_WORKERS_MAX),
+    };
+    let request = ListWorkers::request((), ()).with_query(query);
+    let Workers { workers, more, .. } = client.call(&request)?.parse()?;
+    let may_have_others = |worker: &ActiveWorker| worker.queues.len() >= LISTED_QUEUES_MAX;
+    if more || workers.iter().any(may_have_others) {
+        return Ok(None);
+    }
+    let queues = workers.into_iter().flat_map(|worker| worker.queues);
+    Ok(Some(queues.collect()))
 }
 
 fn format_workers(found: &Workers) -> Option<String> {
