@@ -140,8 +140,13 @@ pub(crate) async fn dismiss(
     let has_ids = selection.ids.as_ref().is_some_and(|ids| !ids.is_empty());
     let has_period = selection.since.is_some() || selection.until.is_some();
     let has_condition = has_ids || has_period || !selection.filter.clone().check()?.is_empty();
-    // Expired jobs can only be dismissed together, so `select` refuses them with a limit.
-    if selection.expired && !has_condition && selection.limit.is_none() {
+    if selection.expired && !has_condition {
+        if selection.limit.is_some() {
+            return Err(Problem::contradiction(
+                "limit",
+                "expired failed jobs are dismissed all at once, so omit the limit",
+            ));
+        }
         return Ok(FailedJobProgress {
             done: dismiss_expired(cx.local, &request.path, selection.dry_run).await?,
             start: Cursor::default().to_string(),

@@ -506,16 +506,13 @@ fn a_limit_selects_the_oldest_jobs_and_lists_them() {
     for body in [
         json!({"all": true, "limit": 0}),
         json!({"ids": [late], "limit": 1}),
+        json!({"expired": true, "limit": 1}),
     ] {
         let raw = request("POST", "/failed-jobs/dismiss", &body);
         let response = group.call_raw(&Caller::node(), &raw);
         let problem: Value = parse_json(response.body()).expect("an error");
         assert!(response.status().is_client_error() && problem.to_string().contains("limit"));
     }
-    let expired = json!({"expired": true, "limit": 1});
-    let raw = request("POST", "/failed-jobs/dismiss", &expired);
-    let response = group.call_raw(&Caller::node(), &raw);
-    assert!(response.status().is_client_error());
     tube.assert_unresolved(1);
 }
 
