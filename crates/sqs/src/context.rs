@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trellis_api::{RawRequest, tokens::Access};
 use trellis_service::{AuditEntry, Caller, LocalQueues, Permission};
@@ -34,6 +35,25 @@ struct ForwardedQuery {
     trace: Option<String>,
 }
 
+/// The part of that query string that stands for the body of a read of all groups.
+#[derive(Serialize, Deserialize)]
+struct ForwardedRead {
+    json: String,
+}
+
+/// Whether the caller has any permission on the queue. That suffices to look it up, because
+/// frameworks do so before they send or receive.
+pub(crate) fn may_look_up(caller: &Caller, queue: &TubeName) -> bool {
+    let mut kinds = [Access::Read, Access::Produce, Access::Consume].into_iter();
+    kinds.any(|access| caller.may(Permission::Queue(access, queue.as_str())))
+}
+
+/// Returns the JSON of a request that another group has forwarded.
+pub(crate) fn forwarded_json(raw: &RawRequest) -> Bytes {
+    let read = serde_urlencoded::from_str::<ForwardedRead>(raw.query());
+    read.map_or_else(|_| raw.body.clone(), |read| read.json.into())
+}
+
 impl<'a> Context<'a> {
     /// Builds the request for another group, without its body.
     pub(crate) fn to_forwarded(&self) -> RawRequest {
@@ -46,6 +66,16 @@ impl<'a> Context<'a> {
             method: http::Method::POST,
             ..RawRequest::get(format!("{FORWARDED_PREFIX}{}?{query}", self.action.name()))
         }
+    }
+
+    /// Builds a read of all other groups. Such a request has no body, so `request` goes into its
+    /// query string.
+    pub(crate) fn to_forwarded_read(&self, request: &impl Serialize) -> RawRequest {
+        let json = serde_json::to_string(request).unwrap_or_default();
+        let query = serde_urlencoded::to_string(ForwardedRead { json }).unwrap_or_default();
+        let mut raw = self.to_forwarded();
+        raw.target += &format!("&{query}");
+        raw
     }
 
     pub(crate) fn from_forwarded(
@@ -74,15 +104,8 @@ impl<'a> Context<'a> {
         Ok(result?)
     }
 
-    /// Whether the caller has any permission on the queue. That suffices to look it up, because
-    /// frameworks do so before they send or receive.
-    pub(crate) fn may_look_up(&self, queue: &TubeName) -> bool {
-        let mut kinds = [Access::Read, Access::Produce, Access::Consume].into_iter();
-        kinds.any(|access| self.caller.may(Permission::Queue(access, queue.as_str())))
-    }
-
     pub(crate) fn check_visible(&self, queue: &TubeName) -> Result<()> {
-        if self.may_look_up(queue) {
+        if may_look_up(self.caller, queue) {
             Ok(())
         } else {
             self.check(Access::Read, queue)

@@ -9,7 +9,7 @@ use trellis_node::{
 use trellis_service::{QueueService, serve_forwarded};
 
 use crate::{
-    context::{Context, FORWARDED_PREFIX},
+    context::{Context, FORWARDED_PREFIX, forwarded_json},
     dispatch::execute,
 };
 
@@ -30,7 +30,7 @@ impl PeerApi for PeerService {
         Box::pin(serve_forwarded(request, move |caller, raw| async move {
             let local = local.for_client(&caller);
             match Context::from_forwarded(&local, &caller, &raw, encrypted_volumes) {
-                Some(cx) => execute(&cx, &raw.body).await,
+                Some(cx) => execute(&cx, &forwarded_json(&raw)).await,
                 None => Problem::no_route(raw.path()).into(),
             }
         }))

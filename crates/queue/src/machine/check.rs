@@ -48,7 +48,9 @@ impl Machine {
             ),
             (
                 "the sets of queues differ from the tubes",
-                self.queue_ids == rebuilt.queue_ids && self.reindexing == rebuilt.reindexing,
+                self.queue_ids == rebuilt.queue_ids
+                    && self.queue_names == rebuilt.queue_names
+                    && self.reindexing == rebuilt.reindexing,
             ),
             (
                 "the highest epochs differ from their rows",

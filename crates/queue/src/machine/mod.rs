@@ -94,6 +94,8 @@ pub struct Machine {
     report: EntryReport,
     /// The tubes that are managed queues.
     queue_ids: BTreeSet<TubeId>,
+    /// Their names, so that a list of queues need not pass over the plain tubes.
+    queue_names: SortedNames,
     /// The queues whose settings have not reached all their messages yet.
     reindexing: BTreeSet<TubeId>,
     /// The queues that may have a consumer, such as a webhook. Most queues have none, so this
@@ -169,6 +171,7 @@ impl Machine {
             retained_segments: BTreeMap::new(),
             report: EntryReport::default(),
             queue_ids: BTreeSet::new(),
+            queue_names: SortedNames::default(),
             reindexing: BTreeSet::new(),
             queues_with_consumers: BTreeSet::new(),
             routing: None,

@@ -4,18 +4,18 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use trellis_api::tokens::Access;
 use trellis_service::query_other_lists;
-use trellis_types::TubeName;
+use trellis_types::{TubeName, limits};
 
 use super::lookup;
 use crate::{
-    context::Context,
+    context::{Context, may_look_up},
     error::{Kind, Result, invalid},
     json::within,
 };
 
 const RESULTS_MAX: u32 = 1_000;
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
 pub(crate) struct ListQueues {
     queue_name_prefix: Option<String>,
@@ -46,24 +46,26 @@ pub(crate) enum List {
         #[serde(skip_serializing_if = "Option::is_none")]
         next_token: Option<String>,
     },
-    /// The response to another group: all queues that the caller may see.
+    /// The response to another group: this group's first matches, one more than fit on the page. A
+    /// node of 0.8.0 returns all queues that the caller may see.
     Names(Vec<String>),
 }
 
 pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List> {
-    let page = Page::new(request.next_token, request.max_results)?;
-    let local_names = cx.local.read_page(|replica| {
-        let queues = replica
-            .machine
-            .queues()
-            .filter(|(_, queue)| !queue.deleting);
-        queues.map(|(name, _)| name.clone()).collect()
-    });
-    let mut names = visible(cx, local_names.await?);
+    let page = Page::new(request.next_token.clone(), request.max_results)?;
+    let prefix = request.queue_name_prefix.clone().unwrap_or_default();
+    // Such a prefix matches nothing, and may be too large to forward.
+    if prefix.len() > limits::TUBE_NAME_BYTES_MAX {
+        return Ok(List::Queues {
+            queue_urls: Vec::new(),
+            next_token: None,
+        });
+    }
+    let mut names = local_names(cx, prefix.clone(), &page).await?;
     if cx.caller.is_forwarded() {
         return Ok(List::Names(names));
     }
-    let raw = cx.to_forwarded();
+    let raw = cx.to_forwarded_read(&request);
     let (lists, _permit) = query_other_lists::<Vec<String>>(cx.local, cx.caller, &raw).await?;
     for (group, found) in lists {
         // Fail if a group is missing, because a partial list would make tools believe that queues
@@ -72,7 +74,6 @@ pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List
             || Kind::ServiceUnavailable.error(format!("shard {group} did not respond"));
         names.extend(found.ok_or_else(unavailable)?);
     }
-    let prefix = request.queue_name_prefix.unwrap_or_default();
     names.retain(|name| name.starts_with(&prefix));
     let (queue_urls, next_token) = page.select(cx, names);
     Ok(List::Queues {
@@ -85,20 +86,30 @@ pub(crate) async fn sources(cx: &Context<'_>, request: ListSources) -> Result<Li
     let name = cx.queue_name(&request.queue_url, Access::Read)?;
     let page = Page::new(request.next_token, request.max_results)?;
     lookup::settings(cx.local, &name).await?;
-    let (queue_urls, next_token) =
-        page.select(cx, visible(cx, lookup::sources(cx.local, &name).await?));
+    let sources = lookup::sources(cx.local, &name).await?;
+    let visible = sources.iter().filter(|name| may_look_up(cx.caller, name));
+    let (queue_urls, next_token) = page.select(cx, visible.map(TubeName::to_string).collect());
     Ok(List::Sources {
         queue_urls,
         next_token,
     })
 }
 
-fn visible(cx: &Context<'_>, names: Vec<TubeName>) -> Vec<String> {
-    names
-        .iter()
-        .filter(|name| cx.may_look_up(name))
-        .map(TubeName::to_string)
-        .collect()
+/// Returns this group's candidates for `page`, and one more that shows whether a page follows.
+async fn local_names(cx: &Context<'_>, prefix: String, page: &Page) -> Result<Vec<String>> {
+    let caller = cx.caller.clone();
+    let after = page.after.clone();
+    let count = page.size() + 1;
+    let names = cx.local.read_page(move |replica| {
+        let after = after.as_ref().map_or("", TubeName::as_str);
+        let queues = replica.machine.queues_by_name(&prefix, after);
+        queues
+            .filter(|(name, queue)| !queue.deleting && may_look_up(&caller, name))
+            .take(count)
+            .map(|(name, _)| name.to_string())
+            .collect()
+    });
+    Ok(names.await?)
 }
 
 struct Page {
@@ -125,6 +136,10 @@ impl Page {
         })
     }
 
+    fn size(&self) -> usize {
+        self.max.unwrap_or(RESULTS_MAX) as usize
+    }
+
     /// Returns the URLs of this page and the token for the next. As on AWS, only a request with
     /// `MaxResults` gets a token.
     fn select(&self, cx: &Context<'_>, mut names: Vec<String>) -> (Vec<String>, Option<String>) {
@@ -134,7 +149,7 @@ impl Page {
                 .is_none_or(|after| name.as_str() > after.as_str())
         });
         names.sort_unstable();
-        let max = self.max.unwrap_or(RESULTS_MAX) as usize;
+        let max = self.size();
         let token = (self.max.is_some() && names.len() > max)
             .then(|| URL_SAFE_NO_PAD.encode(&names[max - 1]));
         (

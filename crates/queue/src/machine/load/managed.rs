@@ -111,6 +111,7 @@ impl Machine {
             }
             tube.managed = Some(Box::new(managed));
             self.queue_ids.insert(id);
+            self.queue_names.insert(tube.name.clone());
         }
         ensure(counters.is_empty() && time_series.is_empty(), || {
             "there are counters for a tube that is not a queue".to_owned()

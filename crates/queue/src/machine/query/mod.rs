@@ -166,13 +166,7 @@ impl Machine {
         prefix: &'a str,
         after: &str,
     ) -> impl Iterator<Item = &'a TubeName> + use<'a> {
-        let start = if prefix > after {
-            Bound::Included(prefix)
-        } else {
-            Bound::Excluded(after)
-        };
-        let names = self.tube_names.starting_at(start);
-        names.take_while(move |name| name.as_str().starts_with(prefix))
+        self.tube_names.page(prefix, after)
     }
 
     /// Returns the names of up to `limit` tubes from `cursor` on, and the cursor of the next page.

@@ -77,6 +77,16 @@ impl Machine {
         tubes.filter_map(|tube| Some((&tube.name, &tube.managed.as_ref()?.config)))
     }
 
+    /// Returns the queues whose names start with `prefix` and sort after `after`, in sorted order.
+    pub fn queues_by_name<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &str,
+    ) -> impl Iterator<Item = (&'a TubeName, &'a QueueConfig)> + use<'a> {
+        let names = self.queue_names.page(prefix, after);
+        names.filter_map(|name| Some((name, self.settings(name)?.0)))
+    }
+
     /// Returns the queues that [may have a consumer](QueueConfig::may_have_consumer).
     pub fn queues_with_consumers(&self) -> impl Iterator<Item = (&TubeName, &QueueConfig)> + '_ {
         self.queues_with_consumers.iter().filter_map(|id| {

@@ -27,11 +27,20 @@ impl SortedNames {
         self.0.remove(name.as_str());
     }
 
-    pub(crate) fn starting_at<'a>(
+    /// Returns the names that start with `prefix` and sort after `after`.
+    pub(crate) fn page<'a>(
         &'a self,
-        start: Bound<&str>,
+        prefix: &'a str,
+        after: &str,
     ) -> impl Iterator<Item = &'a TubeName> + use<'a> {
+        let start = if prefix > after {
+            Bound::Included(prefix)
+        } else {
+            Bound::Excluded(after)
+        };
         let names = self.0.range::<str, _>((start, Bound::Unbounded));
-        names.map(|name| &name.0)
+        names
+            .map(|name| &name.0)
+            .take_while(move |name| name.as_str().starts_with(prefix))
     }
 }

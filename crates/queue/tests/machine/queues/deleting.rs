@@ -15,6 +15,22 @@ fn purge(queue: &str, arrivals: u64) -> Command {
 }
 
 #[test]
+fn the_list_by_name_omits_plain_tubes_and_deleted_queues() {
+    let (mut fixture, client) = setup();
+    for queue in ["mail-c", "mail-a", "news", "mail-b", "billing"] {
+        fixture.configure_queue(client, queue, two_retries());
+    }
+    fixture.managed_reply(client, purge("mail-b", 0));
+    let list = |prefix, after| -> Vec<String> {
+        let queues = fixture.machine.queues_by_name(prefix, after);
+        queues.map(|(name, _)| name.to_string()).collect()
+    };
+    assert_eq!(list("", ""), ["billing", "mail-a", "mail-c", "news"]);
+    assert_eq!(list("mail", "a"), ["mail-a", "mail-c"]);
+    assert_eq!(list("mail", "mail-a"), ["mail-c"]);
+}
+
+#[test]
 fn a_refused_deletion_changes_nothing() {
     let (mut fixture, client) = setup();
     fixture.configure_queue(client, "failed", two_retries());

@@ -208,6 +208,7 @@ impl Machine {
                 series.totals_at_start = managed.counters.totals;
             }
             tube.managed = Some(Box::new(managed));
+            self.queue_names.insert(tube.name.clone());
         }
         self.queue_ids.insert(tube);
         if self.tubes.get(tube).is_some_and(|tube| tube.reserved > 0) {

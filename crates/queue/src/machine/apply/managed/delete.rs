@@ -112,6 +112,7 @@ impl Machine {
         }
         self.queues_with_consumers.remove(&tube);
         self.queue_ids.remove(&tube);
+        self.queue_names.remove(&name);
         self.reindexing.remove(&tube);
         for session in self.blocked_pulls(&name) {
             self.unblock(session);
