@@ -1,7 +1,7 @@
 // Sends copies of finished messages.
 
 import { ActionDialog, useAction } from '../action.js';
-import { at, problemOf } from '../api.js';
+import { Problem, at, problemOf } from '../api.js';
 import { to } from '../route.js';
 import { plural } from '../text.js';
 import { html, useState } from '../ui.js';
@@ -11,7 +11,10 @@ import { readAll } from './scan.js';
 import { describeSent } from './send.js';
 
 /** @typedef {Pick<import('../types.js').Message, 'id' | 'key' | 'past_deadline'>} Match */
-/** @typedef {{done: number, duplicates: number, past_deadline: number, full_keys: import('../types.js').FullKey[]}} Tally */
+/** @typedef {{done: number, without_body: number, past_deadline: number, full_keys: import('../types.js').FullKey[]}} Tally */
+
+/** The most messages that one request can send again. */
+const BATCH_MAX = 100;
 
 /** @param {{name: string, id: string}} props */
 export function Resend({ name, id }) {
@@ -48,37 +51,63 @@ async function findUnsent(name, query, signal) {
 }
 
 /**
- * Sends a copy, or counts the message as skipped. Returns the new tally.
+ * Sends a copy of each message, and returns the errors by ID. Returns nothing if the queue's shard runs 0.8.0, which
+ * takes only single messages.
  * @param {import('../action.js').Write} write
  * @param {string} name
- * @param {Match} match
- * @param {Tally} tally
- * @returns {Promise<Tally>}
+ * @param {string[]} ids
+ * @returns {Promise<Map<string, Problem | undefined> | undefined>}
  */
-async function sendCopy(write, name, { id, key }, tally) {
-  const withFullKey = () => ({ ...tally, full_keys: [...tally.full_keys, { key, jobs: 1, first_id: id }] });
-  // The key may have room by now, but this message must not overtake the refused one.
-  if (key && tally.full_keys.some((full) => full.key === key)) return withFullKey();
+async function sendBatch(write, name, ids) {
+  if (ids.length === 0) return new Map();
   try {
-    // The idempotency key is the same for everyone, so that two operators send one copy.
-    const { messages } = await write('POST', at`/queues/${name}/messages/${id}/resend`, { key: `resend-${id}` });
-    if (messages[0].status === 'duplicate') return { ...tally, duplicates: tally.duplicates + 1 };
-    return { ...tally, done: tally.done + 1 };
+    // The idempotency keys are the same for everyone, so that two operators send one copy.
+    const { messages } = await write('POST', at`/queues/${name}/resend`, { json: { ids }, key: 'resend' });
+    return new Map(ids.map((id, i) => [id, messages[i].error && new Problem(messages[i].error)]));
   } catch (error) {
-    const { code, detail, field } = problemOf(error);
-    if (field === 'retryUntil') return { ...tally, past_deadline: tally.past_deadline + 1 };
-    // A full queue has the same code.
-    if (code === 'queue_full' && detail.includes('per_key.max_messages')) return withFullKey();
+    if (problemOf(error).code === 'route_not_found') return undefined;
     throw error;
   }
+}
+
+/** Returns the error, if any. @type {(write: import('../action.js').Write, name: string, id: string) => Promise<Problem | undefined>} */
+const sendSingly = (write, name, id) =>
+  write('POST', at`/queues/${name}/messages/${id}/resend`, { key: `resend-${id}` }).then(() => undefined, problemOf);
+
+/**
+ * Whether the key has refused an earlier message. It may have room by now, but this one must not overtake that one.
+ * @type {(tally: Tally, match: Match) => boolean}
+ */
+const isHeldBack = (tally, { key }) => Boolean(key) && tally.full_keys.some((full) => full.key === key);
+
+/** @type {(tally: Tally, match: Match) => Tally} */
+const withFullKey = (tally, { id, key }) => ({
+  ...tally,
+  full_keys: [...tally.full_keys, { key, jobs: 1, first_id: id }],
+});
+
+/**
+ * Counts a message as sent or skipped. Throws an error that would also affect other messages.
+ * @param {Tally} tally
+ * @param {Match} match
+ * @param {Problem} [error]
+ * @returns {Tally}
+ */
+function withResult(tally, match, error) {
+  if (!error) return { ...tally, done: tally.done + 1 };
+  if (error.field === 'retryUntil') return { ...tally, past_deadline: tally.past_deadline + 1 };
+  if (error.code === 'not_kept') return { ...tally, without_body: tally.without_body + 1 };
+  // A full queue has the same code.
+  if (error.code === 'queue_full' && error.detail.includes('per_key.max_messages')) return withFullKey(tally, match);
+  throw error;
 }
 
 /** Sends all finished messages again that match a search. @param {{name: string, query: URLSearchParams}} props */
 export function ResendMatches({ name, query }) {
   const [tally, setTally] = useState(
-    /** @type {Tally} */ ({ done: 0, duplicates: 0, past_deadline: 0, full_keys: [] }),
+    /** @type {Tally} */ ({ done: 0, without_body: 0, past_deadline: 0, full_keys: [] }),
   );
-  const handled = tally.done + tally.duplicates + tally.past_deadline + tally.full_keys.length;
+  const handled = tally.done + tally.without_body + tally.past_deadline + tally.full_keys.length;
   const action = useAction({
     read: async (signal) => {
       const matches = await findUnsent(name, query, signal);
@@ -87,13 +116,17 @@ export function ResendMatches({ name, query }) {
     },
     submit: async ({ write, isStopped }, { wanted, late }) => {
       let sum = tally;
-      for (const match of wanted.slice(handled)) {
-        if (isStopped()) break;
-        sum = await sendCopy(write, name, match, sum);
-        setTally(sum);
+      for (let start = handled; start < wanted.length && !isStopped(); start += BATCH_MAX) {
+        const batch = wanted.slice(start, start + BATCH_MAX);
+        const ids = batch.filter((match) => !isHeldBack(sum, match)).map(({ id }) => id);
+        const errors = await sendBatch(write, name, ids);
+        for (const match of batch) {
+          if (isHeldBack(sum, match)) sum = withFullKey(sum, match);
+          else sum = withResult(sum, match, errors ? errors.get(match.id) : await sendSingly(write, name, match.id));
+          setTally(sum);
+        }
       }
       const content = html`${isStopped() && html`<p>Stopped. Any remaining jobs were not sent.</p>`}
-        ${sum.duplicates > 0 && html`<p><strong>${plural(sum.duplicates, 'job')} not stored:</strong> the queue had already received a copy.</p>`}
         <${Skipped} progress=${{ ...sum, past_deadline: sum.past_deadline + late }} />`;
       return { report: { title: `Sent ${plural(sum.done, 'job')} again`, content } };
     },
