@@ -230,9 +230,10 @@ pub const ROUTING_RULES_MAX: usize = 1_000;
 /// per job, it suits nodes with 64 GiB of memory.
 pub const JOBS_MAX_DEFAULT: u64 = 200_000_000;
 
-/// The memory budget of one job, whose body is on disk: about 200 bytes, plus its share of a tube
-/// (550 bytes for seven jobs). The job limit times this value is the memory limit of the replicated
-/// state. A change requires a new feature level.
+/// The memory budget of one job, whose body is on disk: about 170 bytes, plus a seventh of a tube.
+/// A tube with a job takes 780 bytes plus its name, including the index of names. The rest covers
+/// the 230 bytes that a tube takes while workers of several shards wait for it. The job limit times
+/// this value is the memory limit of the replicated state. A change requires a new feature level.
 pub const JOB_MEMORY_BYTES: u64 = 320;
 
 /// The initial and highest limit on the total size of all bodies in a cluster: 1 TiB.
