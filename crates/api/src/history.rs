@@ -24,6 +24,9 @@ pub const RESENT_FROM: &str = "resent_from";
 /// The maximum number of UUIDs in a search, which keeps its URL below 4 KiB.
 pub const UUIDS_MAX: usize = 100;
 
+/// The maximum number of IDs in a search, which is one page of results.
+pub const SEARCHED_IDS_MAX: usize = 100;
+
 /// What happened to a message.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Timeline {
@@ -225,8 +228,8 @@ impl Coverage {
 /// The query of a search.
 #[derive(Clone, Debug, Default)]
 pub struct SearchQuery {
-    /// Only this message.
-    pub id: Option<JobId>,
+    /// Unless it is empty, only these messages.
+    pub ids: BTreeSet<JobId>,
     /// Unless it is empty, only messages whose bodies contain one of these UUIDs.
     pub uuids: BTreeSet<String>,
     /// Search only finished messages. It cannot be combined with `list.state`.
@@ -282,8 +285,10 @@ impl SearchQuery {
 impl QueryParams for SearchQuery {
     fn encode(&self) -> String {
         let uuids = Vec::from_iter(self.uuids.iter().map(String::as_str)).join(",");
+        let ids = Vec::from_iter(self.ids.iter().copied().map(message_id)).join(",");
+        let ids_name = if self.ids.len() == 1 { "id" } else { "ids" };
         let search_params = (
-            ("id", self.id.map(message_id)),
+            (ids_name, Some(ids).filter(|list| !list.is_empty())),
             ("uuids", Some(uuids).filter(|list| !list.is_empty())),
             ("state", self.outcome),
             (
@@ -310,7 +315,8 @@ impl QueryParams for SearchQuery {
         let mut state = None;
         for (name, value) in Vec::<(String, String)>::decode(query)? {
             match name.as_str() {
-                "id" => search.id = Some(parse_id("id", &value)?),
+                "id" => search.ids = [parse_id("id", &value)?].into(),
+                "ids" => search.ids = parse_ids(&value)?,
                 "uuids" => search.uuids = parse_uuids(&value)?,
                 "state" => state = Some(value),
                 "since" => search.since = Some(value),
@@ -330,6 +336,16 @@ impl QueryParams for SearchQuery {
         }
         Ok(search)
     }
+}
+
+fn parse_ids(list: &str) -> Result<BTreeSet<JobId>, Problem> {
+    let ids = list.split(',');
+    if ids.clone().count() > SEARCHED_IDS_MAX {
+        let detail =
+            format!("invalid ids; expected 1 to {SEARCHED_IDS_MAX} IDs, separated by commas");
+        return Err(Problem::malformed("ids", detail));
+    }
+    ids.map(|id| parse_id("ids", id)).collect()
 }
 
 fn parse_uuids(list: &str) -> Result<BTreeSet<String>, Problem> {

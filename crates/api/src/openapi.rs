@@ -134,6 +134,12 @@ pub(crate) struct SearchParams {
     /// Only the message with this ID.
     #[param(required = false, pattern = "^(msg_)?[0-9]{1,19}$")]
     id: String,
+    /// Only the messages with these IDs, instead of `id`. Separate up to 100 with commas.
+    #[param(
+        required = false,
+        pattern = "^(msg_)?[0-9]{1,19}(,(msg_)?[0-9]{1,19}){0,99}$"
+    )]
+    ids: String,
     /// Only messages whose bodies contain one of these UUIDs. Separate up to 100 with commas.
     #[param(
         required = false,

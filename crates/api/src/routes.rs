@@ -654,7 +654,8 @@ pub enum ReadKind {
 impl ReadKind {
     /// Classifies a request by the [`Workload`] of its route.
     pub fn of(route: &Route, request: &RawRequest) -> Self {
-        let has_id = || SearchQuery::decode(request.query()).is_ok_and(|query| query.id.is_some());
+        let has_id =
+            || SearchQuery::decode(request.query()).is_ok_and(|query| query.ids.len() == 1);
         match route.workload {
             Workload::Command | Workload::Lookup => Self::Lookup,
             Workload::Search if has_id() => Self::Lookup,

@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use serde_json::json;
+use serde_json::{Value, json};
+use trellis_testkit::Release;
 
-use super::{Shell, proxy::count_requests};
+use super::{Shell, laravel::job, numbers, proxy::count_requests};
 
 impl Shell {
     /// Runs a command that must print `text`, and returns the number of its requests.
@@ -51,5 +52,67 @@ fn a_pattern_costs_no_request_for_a_queue_with_nothing_to_report() {
     for line in ["queues stats q-*", "queues stats q-* --range 1h"] {
         let count = shell.requests_of(line, "in q-idle-19");
         assert!(count <= 21 + 2, "{line}: {count}");
+    }
+}
+
+/// Starts with the failed jobs 1 to 3, the done jobs 4 to 63 and the ready jobs 64 to 153.
+fn with_jobs(shell: Shell) -> Shell {
+    shell.ok("tubes convert mail");
+    (1..=3).for_each(|order| shell.give_up_on("mail", &job(order)));
+    shell
+        .run("queues send mail --lines", numbers(150))
+        .expect_exit(0, "");
+    let api = shell.api();
+    let pulled = api.expect_ok("POST", "/queues/mail/pull", json!({"max": 60}));
+    let messages = pulled["messages"].as_array().expect("messages").iter();
+    let leases: Value = messages
+        .map(|message| message["lease_id"].clone())
+        .collect();
+    api.expect_ok("POST", "/queues/mail/settle", json!({ "ack": leases }));
+    shell
+}
+
+/// Returns the number of requests of the command that makes the most.
+fn preview_ids(shell: &Shell) -> usize {
+    let ids = numbers(153).trim().replace('\n', " ");
+    let commands = [
+        ("queues purge mail", "would delete 90 messages"),
+        ("queues purge ma*", "would delete 90 messages"),
+        ("queues retry mail", "would retry 93 jobs"),
+        ("queues retry mail", "63 is already done"),
+    ];
+    let count = |(line, text)| shell.requests_of(&format!("{line} {ids} --dry-run"), text);
+    commands.map(count).into_iter().max().unwrap_or_default()
+}
+
+#[test]
+fn ids_are_looked_up_in_batches() {
+    let shell = with_jobs(Shell::new());
+    let count = preview_ids(&shell);
+    assert!(count <= 10, "{count} requests");
+
+    // A page can end among the live messages, or among the finished ones.
+    let mut found = Vec::new();
+    let mut cursor = String::new();
+    loop {
+        let page = shell.get(&format!(
+            "mail/search?ids=1,5,msg_6,64,65,66,999&limit=2{cursor}"
+        ));
+        let messages = page["messages"].as_array().expect("messages");
+        found.extend(messages.iter().map(|message| message["id"].clone()));
+        let Some(next) = page["next"].as_str() else {
+            break;
+        };
+        cursor = format!("&cursor={next}");
+    }
+    assert_eq!(found, [64, 65, 66, 6, 5, 1].map(|id| format!("msg_{id}")));
+}
+
+mod release_01071ffd {
+    use super::*;
+
+    #[test]
+    fn looks_up_ids_singly() {
+        preview_ids(&with_jobs(Shell::with_server(&Release::V0_8.binary(), 1)));
     }
 }

@@ -13,7 +13,7 @@ use trellis_api::{
     bulk::{Action, NewSelection, Progress, Selection, SkipReason, Verb},
     fields::parse_id,
     messages::{Message, MessageState},
-    routes::{ActOnMessages, ListDeadLetters, ListMessages, SelectMessages, ShowMessage},
+    routes::{ActOnMessages, ListDeadLetters, ListMessages, SelectMessages},
     search::{DeadLetterQuery, Filter, MessageQuery},
 };
 use trellis_types::{QueuePattern, TubeName, limits::BULK_MESSAGES_MAX};
@@ -21,7 +21,7 @@ use trellis_types::{QueuePattern, TubeName, limits::BULK_MESSAGES_MAX};
 use super::{
     args::{FilterArgs, State, SubsetArgs},
     hints::{mention_failed_jobs, mention_held_dead_letters, suggest_names},
-    job_ids::locate,
+    job_ids::{find_ids, locate},
     patterns::{Holders, Scope, all_queues, change_each, read_each},
     skipped::{Outcome, require_all_named},
     tables::message_table,
@@ -483,16 +483,14 @@ impl BulkAction<'_> {
             );
             return Err(Failure::new(Exit::Failed, reason));
         }
-        let mut affected: Vec<Message> = Vec::new();
+        let mut found = find_ids(client, queue, ids)?;
+        let mut affected = Vec::new();
         for id in ids {
-            let request = ShowMessage::request((queue_name(queue)?, id.clone()), ());
-            let message = match client.call(&request) {
-                Err(error) if error.has_code(Code::MessageNotFound) => continue,
-                result => result?.parse()?,
-            };
-            if self.applies_to(&message) && affected.iter().all(|other| other.id != message.id) {
-                affected.push(message);
-            }
+            let job = parse_id("id", id).map_err(ClientError::from)?;
+            let latest = found.remove(&job).and_then(|mut messages| messages.pop());
+            affected.extend(
+                latest.filter(|message| message.finished.is_none() && self.applies_to(message)),
+            );
         }
         Ok(affected)
     }

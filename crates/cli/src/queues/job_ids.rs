@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use trellis_api::{
     fields::{is_uuid, parse_id},
-    history::{SearchQuery, UUIDS_MAX},
+    history::{SEARCHED_IDS_MAX, SearchQuery, UUIDS_MAX},
     job::framework_id_of,
     messages::Message,
 };
-use trellis_types::{QueuePattern, TubeName};
+use trellis_types::{JobId, QueuePattern, TubeName};
 
 use super::{
     pages::Extent,
@@ -48,15 +48,25 @@ pub(super) fn locate(
         ));
     }
     let by_uuid = find_uuids(client, pattern, jobs)?;
+    let is_pattern = QueuePattern::new(pattern).is_prefix();
+    let by_id = if is_pattern {
+        find_ids(client, pattern, jobs)?
+    } else {
+        BTreeMap::new()
+    };
     let (mut queue, mut ids) = (None, Vec::new());
     for job in jobs {
-        if parse_id("id", job).is_ok() && !QueuePattern::new(pattern).is_prefix() {
-            ids.push(job.clone());
-            continue;
-        }
-        let candidates = match by_uuid.get(job.as_str()) {
-            Some(candidates) => candidates.clone(),
-            None => find_job(client, pattern, job)?,
+        let candidates = match (parse_id("id", job), by_uuid.get(job.as_str())) {
+            (Ok(_), _) if !is_pattern => {
+                ids.push(job.clone());
+                continue;
+            }
+            (Ok(id), _) => Candidates {
+                messages: by_id.get(&id).cloned().unwrap_or_default(),
+                is_complete: true,
+            },
+            (_, Some(candidates)) => candidates.clone(),
+            (_, None) => find_job(client, pattern, job)?,
         };
         let found = choose(client, pattern, job, candidates)?;
         if queue.is_some() && queue != found.queue {
@@ -69,6 +79,39 @@ pub(super) fn locate(
         ids.push(found.id);
     }
     Ok((queue_name(queue.as_deref().unwrap_or(pattern))?, ids))
+}
+
+/// Looks up the IDs among `jobs` together. An ID can have several results, as in each queue of
+/// `pattern` that its message has passed through.
+pub(super) fn find_ids(
+    client: &Client,
+    pattern: &str,
+    jobs: &[String],
+) -> Result<BTreeMap<JobId, Vec<Message>>, Failure> {
+    let mut by_id = BTreeMap::<_, Vec<_>>::new();
+    let mut search = |ids: &[JobId]| -> Result<(), Failure> {
+        let query = SearchQuery {
+            ids: ids.iter().copied().collect(),
+            ..SearchQuery::default()
+        };
+        for message in find(client, pattern, query, Extent::new(usize::MAX))?.messages {
+            if let Ok(id) = parse_id("id", &message.id) {
+                by_id.entry(id).or_default().push(message);
+            }
+        }
+        Ok(())
+    };
+    let ids = jobs.iter().filter_map(|job| parse_id("id", job).ok());
+    for ids in Vec::from_iter(BTreeSet::from_iter(ids)).chunks(SEARCHED_IDS_MAX) {
+        match search(ids) {
+            // A node of 0.8.0 searches for one ID at a time.
+            Err(failure) if failure.message.contains(r#"unknown parameter "ids""#) => {
+                ids.chunks(1).try_for_each(&mut search)?;
+            }
+            result => result?,
+        }
+    }
+    Ok(by_id)
 }
 
 /// Searches for the UUIDs among `jobs` together, because each search reads every body. A UUID that

@@ -56,7 +56,7 @@ pub(super) fn resend(args: &ResendArgs) -> Result<(), Failure> {
 
 fn preview(client: &Client, queue: &TubeName, id: &str, args: &ResendArgs) -> Result<(), Failure> {
     let query = SearchQuery {
-        id: Some(parse_id("id", id).map_err(ClientError::from)?),
+        ids: [parse_id("id", id).map_err(ClientError::from)?].into(),
         ..SearchQuery::default()
     };
     let mut is_kept = false;

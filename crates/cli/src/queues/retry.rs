@@ -4,15 +4,14 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use trellis_api::{bulk, fields::parse_id, history::SearchQuery};
+use trellis_api::{bulk, fields::parse_id};
 use trellis_types::{JobId, TubeName, shell_word};
 
 use super::{
     args::{DismissArgs, PeriodArgs, RetryArgs, RetryState, SubsetArgs},
     bulk::{RETRY, count_distinct, retry_delayed},
     failed_jobs::{Plan, Verb},
-    job_ids::locate,
-    search::read_page,
+    job_ids::{find_ids, locate},
     skipped::{Outcome, require_all_named},
 };
 use crate::{
@@ -152,7 +151,7 @@ fn split_failed(
     client: &Client,
     queue: &TubeName,
     ids: Vec<String>,
-) -> Result<(BTreeSet<JobId>, Vec<String>), ClientError> {
+) -> Result<(BTreeSet<JobId>, Vec<String>), Failure> {
     let (mut failed, mut others) = (BTreeSet::new(), Vec::new());
     let has_history = client
         .settings(queue.as_str())?
@@ -160,15 +159,12 @@ fn split_failed(
     if !has_history {
         return Ok((failed, ids));
     }
+    let found = find_ids(client, queue.as_str(), &ids)?;
     for id in ids {
-        let job = parse_id("id", &id)?;
-        let query = SearchQuery {
-            id: Some(job),
-            ..SearchQuery::default()
-        };
-        let message = read_page(client, queue.as_str(), &query)?.messages.pop();
-        let exit = message
-            .and_then(|message| message.finished)
+        let job = parse_id("id", &id).map_err(ClientError::from)?;
+        let exit = found
+            .get(&job)
+            .and_then(|messages| messages.last()?.finished.as_ref())
             .filter(|exit| exit.moved_to.is_none());
         let Some(exit) = exit else {
             others.push(id);

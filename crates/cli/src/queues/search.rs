@@ -80,7 +80,7 @@ pub(super) fn restrict_to_job(query: &mut SearchQuery, job: &str) -> Result<(), 
         Err(_) if is_uuid(job) && query.list.filter.text.is_none() => {
             query.list.filter.text = Some(job.to_owned())
         }
-        id => query.id = Some(id?),
+        id => query.ids = [id?].into(),
     }
     Ok(())
 }

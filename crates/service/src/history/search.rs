@@ -3,7 +3,7 @@
 //! The work of one request is bounded, so a page may be short or empty and still have a cursor from
 //! which the client continues.
 
-use std::{fmt, io, ops::Range, str::FromStr, sync::Arc};
+use std::{fmt, io, ops::Range, sync::Arc};
 
 use trellis_api::{
     Problem, Request,
@@ -50,7 +50,8 @@ const REQUEST_EXAMINED_MAX: usize = 100_000;
 /// segments are deleted.
 #[derive(Clone, Copy, Debug)]
 enum SearchCursor {
-    /// Among the live messages, with an index into [`STATES`] and the position in that state.
+    /// Among the live messages, with an index into [`STATES`] and the position in that state. If
+    /// the query has IDs, the index refers to those instead.
     Live(usize, SearchPosition),
     /// At a record of the history segment with this number, or at the start of the next older
     /// segment if that one is gone.
@@ -119,7 +120,7 @@ pub(crate) async fn search(
     let Request {
         path: queue, query, ..
     } = request;
-    let cursor = query.list.cursor.as_deref().map(str::parse).transpose()?;
+    let cursor = SearchCursor::of(&query)?;
     let mut page = Page {
         messages: Vec::new(),
         limit: query.list.limit.unwrap_or(PAGE_SIZE_MAX),
@@ -244,9 +245,10 @@ impl Search {
         let limit = page.limit - page.messages.len();
         let read =
             move |replica: &StateView<'_>| search.candidates(replica, state, position, limit);
-        let found = match self.query.id {
-            Some(_) => self.local.read_local(read)?,
-            None => self.local.read_page_after(self.started, read).await?,
+        let found = if self.query.ids.is_empty() {
+            self.local.read_page_after(self.started, read).await?
+        } else {
+            self.local.read_local(read)?
         };
         let found = found.ok_or_else(|| Problem::no_queue(self.queue.as_str()))?;
         page.examined += found.examined;
@@ -303,7 +305,11 @@ impl Search {
             }
         };
         let (mut views, mut examined, mut next) = (Vec::new(), 0, HISTORY_START);
-        if let Some(job) = self.query.id {
+        // Each ID takes a read of its own, so that the page can end after any large body.
+        if let Some(&job) = self.query.ids.iter().nth(first_state) {
+            if first_state + 1 < self.query.ids.len() {
+                next = SearchCursor::Live(first_state + 1, position);
+            }
             let view = replica.message(job).filter(|view| view.belongs_to(queue));
             examined = usize::from(view.is_some());
             views.extend(view.filter(|view| matches(view) && self.query.includes(state_of(view))));
@@ -355,11 +361,17 @@ impl Search {
         let term = label.map(|(name, value)| IndexTerm::label(name, value));
         let term = term.or(filter.key.as_deref().map(IndexTerm::key));
         page.next = None;
-        if let Some(job) = self.query.id {
-            let found = last_exit(reader, segments, job)?;
-            return found.map_or(Ok(()), |stored_exit| {
-                self.examine(page, reader, segments, stored_exit, now)
-            });
+        if !self.query.ids.is_empty() {
+            for &job in self.query.ids.range(..=start.1.job).rev() {
+                if page.is_full() {
+                    page.next = Some(SearchCursor::History(u64::MAX, RecordId::first_of(job)));
+                    break;
+                }
+                if let Some(stored_exit) = last_exit(reader, segments, job)? {
+                    self.examine(page, reader, segments, stored_exit, now)?;
+                }
+            }
+            return Ok(());
         }
         for &(number, segment) in segments
             .iter()
@@ -486,10 +498,15 @@ impl fmt::Display for SearchCursor {
     }
 }
 
-impl FromStr for SearchCursor {
-    type Err = Problem;
-
-    fn from_str(text: &str) -> Result<Self, Problem> {
+impl SearchCursor {
+    fn of(query: &SearchQuery) -> Result<Option<Self>, Problem> {
+        let Some(text) = &query.list.cursor else {
+            return Ok(None);
+        };
+        let live_steps = match query.ids.len() {
+            0 => STATES.len(),
+            count => count,
+        };
         let parse = || match text.split_once('-')? {
             ("h", rest) => {
                 let numbers = rest.split('-').map(|number| number.parse().ok());
@@ -500,11 +517,11 @@ impl FromStr for SearchCursor {
                 Some(Self::History(segment, RecordId { job, position }))
             }
             (state, rest) => {
-                let state = state.parse().ok().filter(|state| *state < STATES.len())?;
+                let state = state.parse().ok().filter(|state| *state < live_steps)?;
                 Some(Self::Live(state, rest.parse().ok()?))
             }
         };
-        parse().ok_or_else(|| {
+        parse().map(Some).ok_or_else(|| {
             let detail =
                 format!("invalid cursor {text:?}; expected the `next` value of the previous page");
             Problem::malformed("cursor", detail)
