@@ -65,7 +65,7 @@ pub use queues::scope::TubeScope;
 pub use queues::settings::{check_dead_letter_queue, update_queue, wait_for_settings};
 pub use queues::share::claim_queue;
 pub use queues::status::add_statuses;
-pub use queues::totals::count_totals;
+pub use queues::totals::RecentTotals;
 pub use report_refusals::report_refusals;
 pub use routing::fan_out::{GROUP_TIMEOUT, query_other_groups, query_other_lists};
 pub use routing::forward::{Forwarding, RequestKind};

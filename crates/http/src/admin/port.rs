@@ -9,14 +9,14 @@ use std::{
 };
 
 use axum::{
-    Router,
+    Extension, Router,
     extract::{ConnectInfo, Request, State},
     middleware::{self, Next},
     response::Response,
     routing::{delete, get, post},
 };
 use trellis_limits::PortKind;
-use trellis_service::{AccessControl, Budget, Overload};
+use trellis_service::{AccessControl, Budget, Overload, RecentTotals};
 use trellis_tls::ServerTls;
 
 use super::{
@@ -137,7 +137,10 @@ fn routes(state: AdminState, access: AccessControl) -> Router {
         .route("/v1/status", get(actions::status))
         .route(
             "/v1/queues",
-            get(queues::queues).layer(middleware::from_fn_with_state(listings, limit_concurrency)),
+            get(queues::queues).layer((
+                middleware::from_fn_with_state(listings, limit_concurrency),
+                Extension(Arc::new(RecentTotals::default())),
+            )),
         )
         .route("/v1/groups", get(groups::list))
         .route("/v1/members", get(actions::list_members));

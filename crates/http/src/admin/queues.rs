@@ -1,7 +1,9 @@
 //! The list of tubes. Unlike the API's list, it works without a quorum.
 
+use std::sync::Arc;
+
 use axum::{
-    Json,
+    Extension, Json,
     extract::{Query, RawQuery, State},
     http::StatusCode,
     response::{IntoResponse, Response},
@@ -12,7 +14,7 @@ use trellis_api::RawRequest;
 use trellis_node::Node;
 use trellis_service::{Caller, GROUP_TIMEOUT, query_other_groups};
 use trellis_service::{
-    QueueFilter, QueueOrder, QueuePage, TubeScope, add_statuses, count_totals, list_page,
+    QueueFilter, QueueOrder, QueuePage, RecentTotals, TubeScope, add_statuses, list_page,
 };
 use trellis_types::GroupId;
 
@@ -46,6 +48,7 @@ struct Page {
 /// Serves `GET /v1/queues`.
 pub(crate) async fn queues(
     State(state): State<AdminState>,
+    Extension(recent_totals): Extension<Arc<RecentTotals>>,
     RawQuery(query): RawQuery,
     Query(params): Query<ListQuery>,
 ) -> Response {
@@ -70,7 +73,7 @@ pub(crate) async fn queues(
     let forwarded = peer_request(&query.unwrap_or_default(), limit);
     let listing = state
         .runtime
-        .spawn(list(node, params, order, limit, forwarded));
+        .spawn(list(node, recent_totals, params, order, limit, forwarded));
     match listing.await {
         Ok(Some(page)) => Json(page).into_response(),
         Ok(None) | Err(_) => {
@@ -92,6 +95,7 @@ fn peer_request(query: &str, limit: usize) -> RawRequest {
 
 async fn list(
     node: Node,
+    recent_totals: Arc<RecentTotals>,
     params: ListQuery,
     order: QueueOrder,
     limit: usize,
@@ -113,7 +117,7 @@ async fn list(
                 scope,
                 retain: None,
             };
-            let totals = count_totals(&node, scope).unwrap_or_default();
+            let totals = recent_totals.of_page(&node, &Caller::node(), scope, &params.cursor);
             let mut page = list_page(&node, filter, order, limit, totals);
             add_statuses(&node, &census, &Caller::node(), &mut page.queues);
             page

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{QueueFilter, QueueOrder, QueuePage, TubeScope, count_totals, list_page, pool::Work};
+use crate::{QueueFilter, QueueOrder, QueuePage, TubeScope, list_page, pool::Work};
 use trellis_api::{
     Problem, Request,
     fields::check_range,
@@ -13,7 +13,7 @@ use trellis_api::{
 };
 use trellis_types::TubeName;
 
-use super::{status::add_statuses, totals::PageRequest};
+use super::status::add_statuses;
 use crate::{context::Context, routing::fan_out::GROUP_TIMEOUT, stats::series};
 
 const LIMIT_MAX: u32 = 100;
@@ -65,24 +65,16 @@ pub(crate) async fn list(
                 visible: (!may_read("*")).then_some(&may_read as &dyn Fn(&str) -> bool),
                 unused: &unused,
             };
-            let group_tubes = node
-                .cluster()
-                .with_machine(|machine| machine.server().tubes);
-            let request = PageRequest {
-                readable: caller.readable(),
-                is_first: query.cursor.is_empty(),
-                group_tubes: group_tubes.unwrap_or_default(),
-            };
             let totals = local
                 .recent_totals()
-                .get_or_count(&request, || count_totals(&node, scope));
+                .of_page(&node, &caller, scope, &query.cursor);
             let filter = QueueFilter {
                 prefix: &query.prefix,
                 after: &query.cursor,
                 scope,
                 retain: Some(&retain),
             };
-            let mut page = list_page(&node, filter, order, limit, totals.unwrap_or_default());
+            let mut page = list_page(&node, filter, order, limit, totals);
             if !query.needs_attention {
                 add_statuses(&node, &census, &caller, &mut page.queues);
             }

@@ -10,6 +10,7 @@ use trellis_queue::{Machine, TubeCursor, TubeView, managed::hash};
 use trellis_types::{Timestamp, limits};
 
 use super::scope::TubeScope;
+use crate::auth::access::Caller;
 
 /// In a group with more tubes than this, the later pages of a list reuse recent totals.
 const LARGE_GROUP_TUBES: u64 = 1_000;
@@ -19,7 +20,7 @@ const RECENT_MAX: usize = 16;
 
 /// Counts this group's tubes in `scope` and their jobs. Returns `None` while the state is not
 /// available. With many tubes it blocks for several milliseconds.
-pub fn count_totals(node: &Node, scope: TubeScope<'_>) -> Option<QueueTotals> {
+fn count_totals(node: &Node, scope: TubeScope<'_>) -> Option<QueueTotals> {
     let cluster = node.cluster();
     // A tube that has refused a failure report is listed even after it has disappeared.
     let mut vanished = node.data_plane().tubes_with_refused_reports();
@@ -101,9 +102,10 @@ pub(crate) fn jobs_of_group(machine: &Machine) -> QueueTotals {
 
 /// The latest totals of a large group. Without them, a client that reads all pages would make the
 /// node visit every tube for each page.
-#[derive(Default)]
-pub(crate) struct RecentTotals(Mutex<VecDeque<Counted>>);
+#[derive(Debug, Default)]
+pub struct RecentTotals(Mutex<VecDeque<Counted>>);
 
+#[derive(Debug)]
 struct Counted {
     /// A hash of the names and prefixes that the caller may read.
     readable: [u64; 2],
@@ -112,17 +114,37 @@ struct Counted {
 }
 
 /// The page of a list for which totals are needed.
-pub(super) struct PageRequest {
+struct PageRequest {
     /// The names and prefixes that the caller may read.
-    pub(super) readable: Vec<String>,
-    pub(super) is_first: bool,
+    readable: Vec<String>,
+    is_first: bool,
     /// The number of all tubes in the group.
-    pub(super) group_tubes: u64,
+    group_tubes: u64,
 }
 
 impl RecentTotals {
+    /// Returns the totals for the page after `cursor`. `scope` has the tubes that `caller` sees.
+    pub fn of_page(
+        &self,
+        node: &Node,
+        caller: &Caller,
+        scope: TubeScope<'_>,
+        cursor: &str,
+    ) -> QueueTotals {
+        let group_tubes = node
+            .cluster()
+            .with_machine(|machine| machine.server().tubes);
+        let page = PageRequest {
+            readable: caller.readable(),
+            is_first: cursor.is_empty(),
+            group_tubes: group_tubes.unwrap_or_default(),
+        };
+        self.get_or_count(&page, || count_totals(node, scope))
+            .unwrap_or_default()
+    }
+
     /// Returns recent totals if the page may reuse them, and otherwise calls `count`.
-    pub(super) fn get_or_count(
+    fn get_or_count(
         &self,
         page: &PageRequest,
         count: impl FnOnce() -> Option<QueueTotals>,
