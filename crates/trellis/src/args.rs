@@ -222,8 +222,8 @@ pub(crate) enum Command {
     /// client when it has finished its reserved jobs. If the cluster still needs the node after 240
     /// seconds, the command fails, and the node keeps serving.
     Drain {
-        /// Wait for at most TIME in total, for the majority and also for jobs (240 seconds if no
-        /// value is given). A job that takes longer may be repeated.
+        /// Fail if the node is not drained after TIME (240 seconds if no value is given). If it is
+        /// waiting for jobs then, they keep running, and the drain continues.
         #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "240",
               value_parser = seconds_within::<u64>(1..=604_800))]
         wait: Option<u64>,

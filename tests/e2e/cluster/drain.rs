@@ -1,8 +1,9 @@
 //! `trellis drain` waits for an absent voter only if that keeps the cluster available.
 
-use std::process::Stdio;
+use std::{process::Stdio, time::Duration};
 
 use trellis_testkit::{
+    admin::http_request,
     process::{KillOnDrop, Nodes},
     wait_until,
 };
@@ -80,7 +81,12 @@ fn a_drain_that_times_out_while_the_node_is_needed_fails_and_can_be_repeated() {
 
 #[test]
 fn a_plain_drain_does_not_join_one_that_limits_the_wait_for_jobs() {
-    let (mut nodes, _first) = waiting_cluster();
+    let mut nodes = Nodes::start(3);
+    nodes.kill(2);
+    let admin = nodes.admin_address(0);
+    let timeout = Duration::from_secs(60);
+    let started = http_request(admin, "POST", "/v1/drain?wait=600", "{}", timeout);
+    assert_eq!(started.expect("a response").status, 200);
     let output = nodes.admin_command(0, &["drain"]).output();
     let output = output.expect("it runs");
     let error = String::from_utf8_lossy(&output.stderr);
@@ -88,6 +94,6 @@ fn a_plain_drain_does_not_join_one_that_limits_the_wait_for_jobs() {
     assert!(error.contains("for only 600 s"), "{error}");
 
     nodes.start_node(2);
-    wait_for_step(&nodes, 0, "drained");
+    nodes.admin(0, &["drain", "--wait", "600"]);
     nodes.admin(0, &["drain"]);
 }

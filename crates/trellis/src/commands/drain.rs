@@ -10,6 +10,7 @@ use trellis_api::phrases::DRAIN_IS_WAITING;
 use trellis_cli::{
     admin::status::{StatusSummary, print_result},
     args::NodeArgs,
+    confirm::warn,
     output::{notice, print},
 };
 use trellis_node::cluster::{DRAIN_FAILED, DRAINED};
@@ -21,33 +22,48 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a drain without `--wait` waits for the majority of the other nodes, in seconds.
 const MAJORITY_WAIT_SECONDS: u64 = 240;
 
+/// The longest drain that a node accepts, in seconds: one week.
+const DRAIN_SECONDS_MAX: u64 = 7 * 24 * 3600;
+
 /// The time that the node gets beyond `--wait`, to transfer leadership and close its remaining
-/// connections.
-const GRACE_PERIOD: Duration = Duration::from_secs(20);
+/// connections. The chart's `terminationGracePeriodSeconds` allows for this.
+const GRACE_PERIOD: Duration = Duration::from_secs(15);
+
+/// The HTTP status with which a node refuses to join a drain that limits the wait for jobs.
+const CONFLICT: u16 = 409;
 
 const ADVICE: &str = "to proceed anyway, run `trellis drain --now`, or send the node SIGTERM";
 
-/// Starts a drain, and prints the node's progress until it is drained. Without a limit in
-/// `seconds`, the node waits for all running jobs.
+/// Starts a drain, and prints the node's progress until it is drained.
 ///
 /// It fails if the cluster still needs the node, or the node stops responding or needs more than
-/// `seconds` plus [`GRACE_PERIOD`].
+/// `seconds` plus [`GRACE_PERIOD`]. The node lets its jobs finish even then, so that success always
+/// means that no job was cut short.
 pub(super) fn drain_and_wait(admin: &NodeArgs, seconds: Option<u64>) -> Result<(), Failure> {
     let node = admin.connect()?;
-    let path = match seconds {
-        Some(seconds) => format!("/v1/drain?wait={seconds}"),
-        None => format!("/v1/drain?wait={MAJORITY_WAIT_SECONDS}&finish_jobs=true"),
-    };
-    let deadline =
-        seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds) + GRACE_PERIOD);
-    node.post(&path, &json!({}))?.into_result()?;
+    let limit = seconds.unwrap_or(MAJORITY_WAIT_SECONDS);
+    let deadline = Instant::now() + Duration::from_secs(limit) + GRACE_PERIOD;
+    // A node of 0.8.0 completes its drain after `wait` in any case, so only this command can
+    // enforce the limit.
+    let version = node.get("/v1/status")?.into_result()?["version"].take();
+    let is_old = version.as_str().is_some_and(|v| v.starts_with("0.8."));
+    let wait = if is_old { DRAIN_SECONDS_MAX } else { limit };
+    let path = format!("/v1/drain?wait={wait}&finish_jobs=true");
+    let started = node.post(&path, &json!({}))?;
+    // A pod's hook must wait for any drain, such as that of the node's removal.
+    if started.status == CONFLICT && seconds.is_some() {
+        warn("another drain is running, which may end before the jobs do");
+    } else {
+        started.into_result()?;
+    }
     let mut last_step = String::new();
     while last_step != DRAINED {
-        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            return Err(Failure::new(
-                Exit::Failed,
-                format!("the drain timed out: {last_step}"),
-            ));
+        let is_limited = seconds.is_some() || (is_old && last_step.starts_with(DRAIN_IS_WAITING));
+        if is_limited && Instant::now() >= deadline {
+            let reason = format!(
+                "the node is still draining after {limit} s ({last_step}); to keep waiting, repeat the command; {ADVICE}"
+            );
+            return Err(Failure::new(Exit::Failed, reason));
         }
         thread::sleep(POLL_INTERVAL);
         let status: StatusSummary = node.get("/v1/status")?.parse()?;

@@ -58,13 +58,18 @@ fn wait_until(condition: &str, mut is_met: impl FnMut() -> bool) {
 }
 
 #[test]
-fn a_drain_lets_a_worker_finish_its_job() {
+fn a_drain_lets_a_worker_finish_its_job_even_after_the_command_has_timed_out() {
     let cluster = Cluster::start(Path::new(TRELLIS), 3).expect("a cluster");
     let (node, admin) = (cluster.address(1), cluster.admin_address(1));
-    let mut worker = client(node, "put 0 0 60 1\r\na\r\nreserve\r\n");
+    let mut worker = client(node, "put 0 0 600 1\r\na\r\nreserve\r\n");
     expect_reply(&mut worker, "INSERTED 1\r\nRESERVED 1 1\r\na\r\n");
     let mut waiter = client(node, "watch other\r\nignore default\r\nreserve\r\n");
     expect_reply(&mut waiter, "WATCHING 2\r\nWATCHING 1\r\n");
+
+    let timed_out = run_admin(admin, &["drain", "--wait", "1"]);
+    let error = String::from_utf8_lossy(&timed_out.stderr);
+    assert_eq!(timed_out.status.code(), Some(1), "{timed_out:?}");
+    assert!(error.contains("still draining"), "{error}");
 
     let draining = Command::new(TRELLIS)
         .args(["drain", "--addr", &admin.to_string()])
