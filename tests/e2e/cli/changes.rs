@@ -205,6 +205,26 @@ fn a_webhook_keeps_its_grace_period_and_concurrency_and_a_schedule_shows_its_err
 }
 
 #[test]
+fn a_replaced_schedule_keeps_the_settings_that_are_omitted() {
+    let shell = Shell::new();
+    shell.ok("queues create q");
+    let kept = json!({"zone": "Asia/Tokyo", "body": [1], "missed": "skip", "priority": 7});
+    let mut first = kept.clone();
+    first["cron"] = json!("0 4 * * *");
+    first["queue"] = json!("q");
+    shell.api().expect_ok("PUT", "/schedules/s", first);
+    let replace = "schedules create s --replace --cron @yearly --queue q --json";
+    let reset = json!({"zone": "UTC", "body": null, "missed": "once"});
+    for (flags, expected) in [("", kept), (" --zone UTC --body null --missed once", reset)] {
+        let schedule = shell.ok(&format!("{replace}{flags}")).json();
+        for (field, value) in expected.as_object().expect("an object") {
+            assert_eq!(schedule[field], *value, "{flags}: {schedule}");
+        }
+    }
+    shell.ok("schedules create s --replace --at 2099-01-01T00:00:00Z --queue q");
+}
+
+#[test]
 fn a_schedule_keeps_its_pause_and_its_headers_and_its_removal_offers_to_delete_its_runs() {
     let shell = Shell::new();
     let create = "schedules create s --cron @yearly --url http://127.0.0.1:1/";

@@ -152,13 +152,14 @@ pub struct CreateArgs {
     /// URL that receives the messages as webhooks.
     #[arg(long)]
     pub url: Option<String>,
-    /// Message body, as JSON.
-    #[arg(long, value_name = "JSON", default_value = "null")]
-    pub body: String,
-    /// What to do about missed runs.
-    #[arg(long, value_enum, default_value = "once")]
-    pub missed: Missed,
-    /// Replace an existing schedule with this name. If it is paused, it stays paused.
+    /// Message body, as JSON. Default: null.
+    #[arg(long, value_name = "JSON")]
+    pub body: Option<String>,
+    /// What to do about missed runs. Default: once.
+    #[arg(long, value_enum)]
+    pub missed: Option<Missed>,
+    /// Change an existing schedule with this name. It keeps its pause and the settings that you
+    /// omit.
     #[arg(long)]
     pub replace: bool,
     /// Show the next run times without saving the schedule.

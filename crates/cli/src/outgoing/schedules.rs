@@ -14,6 +14,7 @@ use trellis_types::{GroupId, TubeName, shell_word};
 
 use super::{
     args::{CreateArgs, Missed, SchedulesCommand},
+    kept_settings::{exact_body, kept_zone},
     webhooks::format_secret,
 };
 use crate::{
@@ -149,42 +150,71 @@ fn normalize(args: &mut CreateArgs) -> Result<(), Failure> {
 
 /// Derives a name from a hash of the schedule, so that repeating the command creates no duplicate.
 fn derive_name(args: &CreateArgs) -> String {
-    let identity = json!([
-        args.cron, args.zone, args.at, args.queue, args.url, args.body
-    ]);
+    let body = args.body.as_deref().unwrap_or("null");
+    let identity = json!([args.cron, args.zone, args.at, args.queue, args.url, body]);
     let [a, b, c, d, ..] = trellis_tls::sha256(identity.to_string().as_bytes());
     format!("schedule-{:08x}", u32::from_be_bytes([a, b, c, d]))
+}
+
+/// Reads a schedule, if it exists.
+pub(crate) fn find(client: &Client, name: &ScheduleName) -> Result<Option<Schedule>, ClientError> {
+    match client.call(&ShowSchedule::request(name.clone(), ())) {
+        Err(error) if error.has_code(Code::ScheduleNotFound) => Ok(None),
+        result => Ok(Some(result?.parse()?)),
+    }
 }
 
 fn create(mut args: CreateArgs) -> Result<(), Failure> {
     normalize(&mut args)?;
     let name = args.name.clone().unwrap_or_else(|| derive_name(&args));
     schedule_queue_name(&name).map_err(ClientError::from)?;
-    let body = serde_json::from_str(&args.body)
+    let body = (args.body.as_deref().map(serde_json::from_str).transpose())
         .map_err(|error| Failure::new(Exit::Usage, format!("--body is not valid JSON: {error}")))?;
     let has_secret = args.url.is_some() && !args.dry_run;
-    let schedule = NewSchedule {
+    let client = args.common.connect()?;
+    let path = ScheduleName(name.clone());
+    let current = if args.replace {
+        find(&client, &path)?
+    } else {
+        None
+    };
+    let mut schedule = NewSchedule {
         cron: args.cron,
         zone: args.zone,
         at: args.at,
         queue: args.queue,
         url: args.url,
-        body: Some(body),
+        body,
         priority: None,
         missed: match args.missed {
-            Missed::Once => schedules::Missed::Once,
-            Missed::Skip => schedules::Missed::Skip,
+            Some(Missed::Once) => schedules::Missed::Once,
+            Some(Missed::Skip) => schedules::Missed::Skip,
+            None => current.as_ref().map(|old| old.missed).unwrap_or_default(),
         },
         paused: None,
     };
-    let mut request = PutSchedule::request(ScheduleName(name.clone()), schedule);
-    request.query.dry_run = args.dry_run;
-    if !args.replace && !args.dry_run {
-        request.precondition = Precondition::Version(0);
+    if let Some(current) = &current {
+        schedule.zone = (schedule.zone).or_else(|| kept_zone(current, schedule.cron.as_deref()));
+        schedule.priority = Some(current.priority);
+        if schedule.body.is_none() {
+            schedule.body = Some(exact_body(current).map_err(invalid_response)?);
+        }
     }
-    let response = match args.common.connect()?.call(&request) {
+    let mut request = PutSchedule::request(path, schedule);
+    request.query.dry_run = args.dry_run;
+    // The request repeats the omitted settings, so it would undo a later change of them.
+    if !args.dry_run
+        && let Some(version) = current.map_or(Some(0), |current| current.version)
+    {
+        request.precondition = Precondition::Version(version);
+    }
+    let response = match client.call(&request) {
         Err(error) if error.has_code(Code::Conflict) && error.field().is_none() => {
-            let reason = format!("schedule {name} already exists: pass --replace to replace it");
+            let reason = if args.replace {
+                format!("someone has just changed schedule {name}: repeat the command")
+            } else {
+                format!("schedule {name} already exists: pass --replace to replace it")
+            };
             return Err(Failure::new(Exit::Failed, reason));
         }
         result => result?,
@@ -194,7 +224,6 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
     if args.dry_run
         && let Some(queue) = &request.body.queue
     {
-        let client = args.common.connect()?;
         let error = match client.queue(queue) {
             Ok(None) => Some(client.no_queue(queue)),
             Ok(Some(found)) if !found.managed => Some(Problem::plain_tube(queue).into()),

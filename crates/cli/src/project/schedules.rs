@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{
     Map, Value, json, to_value,
     value::{RawValue, to_raw_value},
@@ -11,7 +10,7 @@ use trellis_api::{
     Code, Operation as _, Precondition, Problem, Request,
     consumer::{ConsumerKind, NewConsumer},
     queues::ProposedChange,
-    routes::{PutSchedule, ShowSchedule},
+    routes::PutSchedule,
     schedules::{DryRun, NewSchedule, Schedule, ScheduleName},
 };
 use trellis_types::SCHEDULE_QUEUE_PREFIX;
@@ -23,20 +22,10 @@ use super::{
 use crate::{
     client::{Client, ClientError, invalid_response},
     exit::Failure,
+    outgoing::{exact_body, find_schedule, kept_zone},
     output::notice,
     preflight::{parse_body, preview},
 };
-
-/// Returns the body as it was stored, which the field `body` of a response may not be.
-fn exact_body(schedule: &Schedule) -> serde_json::Result<Box<RawValue>> {
-    match &schedule.body_base64 {
-        Some(encoded) => {
-            let bytes = STANDARD.decode(encoded).map_err(serde::de::Error::custom)?;
-            serde_json::from_slice(&bytes)
-        }
-        None => Ok(schedule.body.clone()),
-    }
-}
 
 /// Converts a schedule for comparison with the file. A body that no `Value` can hold, such as
 /// `1e999`, is represented by its text. No TOML value is that body either.
@@ -63,14 +52,8 @@ fn merge(fields: &Map<String, Value>, current: Option<&Schedule>) -> serde_json:
         if current.paused {
             merged.insert("paused", to_raw_value(&true)?);
         }
-        // Only cron schedules have a time zone, which the expression may specify itself.
-        if let Some(zone) = &current.zone
-            && fields
-                .get("cron")
-                .and_then(Value::as_str)
-                .is_some_and(|cron| !cron.contains("TZ="))
-        {
-            merged.insert("zone", to_raw_value(zone)?);
+        if let Some(zone) = kept_zone(current, fields.get("cron").and_then(Value::as_str)) {
+            merged.insert("zone", to_raw_value(&zone)?);
         }
     }
     for (name, value) in fields {
@@ -88,10 +71,7 @@ pub(super) fn plan(
     dry_run: bool,
 ) -> Result<(Step, Request<PutSchedule>), ClientError> {
     let path = ScheduleName(name.to_owned());
-    let current = match client.call(&ShowSchedule::request(path.clone(), ())) {
-        Err(error) if error.has_code(Code::ScheduleNotFound) => None,
-        result => Some(result?.parse()?),
-    };
+    let current = find_schedule(client, &path)?;
     let merged = merge(fields, current.as_ref()).map_err(invalid_response)?;
     let mut request = PutSchedule::request(path, parse_body(&merged)?);
     let mut desired = fields.clone();
