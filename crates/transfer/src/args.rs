@@ -49,7 +49,8 @@ pub struct ImportArgs {
     #[arg(long = "tube", value_name = "NAME", value_parser = tube)]
     pub tubes: Vec<TubeName>,
     /// Record progress in this file, so that an interrupted import can resume and report possible
-    /// duplicates. The file keeps the old and new ID of every job.
+    /// duplicates. The file keeps the old and new ID of every job. Without it, an import of a file
+    /// asks for confirmation if the target has had jobs.
     #[arg(long, value_name = "FILE")]
     pub progress: Option<PathBuf>,
     /// With --from: how long to wait for reserved jobs when no others are left.

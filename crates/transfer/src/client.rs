@@ -260,6 +260,22 @@ impl BeanstalkClient {
         Ok(counts_all && stats.get("total-jobs").is_some_and(|total| total == "0"))
     }
 
+    /// Returns whether the server counts no job, past or present. Unlike
+    /// [`Self::has_never_had_jobs`], this trusts any server's counts.
+    pub(crate) fn counts_no_jobs(&mut self) -> Result<bool, ServerError> {
+        let stats = self.stats()?;
+        // After a restart, beanstalkd omits the jobs of its binlog from `total-jobs`.
+        let counts = [
+            "total-jobs",
+            "current-jobs-ready",
+            "current-jobs-reserved",
+            "current-jobs-delayed",
+            "current-jobs-buried",
+        ];
+        let is_zero = |key| stats.get(key).is_some_and(|count| count == "0");
+        Ok(counts.into_iter().all(is_zero))
+    }
+
     fn stats(&mut self) -> Result<BTreeMap<String, String>, ServerError> {
         let reply = self.call(Request::Stats)?;
         let Reply::Ok(yaml) = &reply else {

@@ -3,6 +3,7 @@
 //! Messages of managed queues go through the HTTP import route where possible, which preserves
 //! their keys and attributes. All other jobs are put through the beanstalkd protocol. The source is
 //! not modified, so only a progress file keeps a second run from importing the same jobs again.
+//! Without one, an import into a server that has had jobs needs confirmation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +12,7 @@ use std::{
 
 use trellis_api::import::IMPORTED_BYTES_MAX;
 use trellis_cli::{
-    confirm::{ConfirmArgs, accept_loss, warn},
+    confirm::{ConfirmArgs, accept_loss, confirmed, warn},
     exit::{Exit, Failure},
     output::notice,
 };
@@ -127,9 +128,16 @@ pub(crate) fn import(
             .is_some_and(|restore_plan| restore_plan.uses_api(job))
     };
     let plain_jobs: Vec<_> = source.jobs.iter().filter(is_plain).collect();
-    let checks = check_target(&plain_jobs, &mut target, &args.to);
+    let mut may_repeat = args.progress.is_none() && !source.jobs.is_empty();
+    let checks = check_target(&plain_jobs, &mut target, &args.to).and_then(|()| {
+        may_repeat = may_repeat && !target.client.counts_no_jobs()?;
+        Ok(())
+    });
     drop(plain_jobs);
     if dry_run {
+        if may_repeat && checks.is_ok() {
+            accept_repetition(args)?;
+        }
         let checks = checks.map_err(ServerError::into_failure);
         print_dry_run_summary(args, &source, &lost, Verdict::of(&checks))?;
         return checks.and_then(|()| damage_result());
@@ -139,6 +147,9 @@ pub(crate) fn import(
         result => result.err(),
     };
     accept_import_loss(&lost, args)?;
+    if may_repeat {
+        accept_repetition(args)?;
+    }
     let progress_file = ProgressFile::open(args.progress.as_deref(), &description, true)?;
     let FileSource {
         jobs: mut all_jobs,
@@ -185,6 +196,20 @@ fn accept_import_loss(losses: &[String], args: &ImportArgs) -> Result<(), Failur
         ..args.confirm
     };
     accept_loss(losses, &confirm)
+}
+
+/// Asks before an import that cannot know whether it has run before. The target's jobs prove
+/// nothing either way, because workers may have finished the imported ones.
+fn accept_repetition(args: &ImportArgs) -> Result<(), Failure> {
+    warn(&format!(
+        "{} may have received these jobs before, and they would then run twice. If this is their first import, \
+         pass --progress FILE, which makes it safe to repeat",
+        args.to
+    ));
+    if !args.confirm.dry_run {
+        confirmed("import the jobs without a progress file", &args.confirm)?;
+    }
+    Ok(())
 }
 
 /// Runs `trellis import --out`.

@@ -93,7 +93,11 @@ fn queues_are_restored_with_settings_history_and_order_in_another_group() {
     // In the source's shell, `TRELLIS_API` names the source cluster. The import must still use the
     // target's API.
     for queue in ["failed", "ledger"] {
-        let report = source.ok(&format!("{import} --tube {queue} --json")).json();
+        let report = source
+            .ok(&format!(
+                "{import} --tube {queue} --progress {queue}.txt --json"
+            ))
+            .json();
         assert_eq!(
             (&report["lost"], &report["created"]),
             (&json!([]), &json!([queue]))
@@ -116,7 +120,7 @@ fn queues_are_restored_with_settings_history_and_order_in_another_group() {
 fn an_import_into_a_purged_queue_keeps_its_settings_and_checks_its_capacity() {
     let shell = ledger_fixture();
     let before = contents(&shell, "ledger");
-    let import = import_line(&shell, &shell) + " --tube ledger";
+    let import = import_line(&shell, &shell) + " --tube ledger --progress progress";
     shell.ok("queues purge ledger --state ready --yes");
     shell.ok("queues purge ledger --state delayed --yes");
     shell.ok("queues set ledger --max-messages 3");
@@ -187,6 +191,58 @@ fn targets_that_cannot_hold_a_queue_say_what_is_lost() {
             .expect_exit(0, "labels of 2");
     }
     assert_eq!(target.get("failed")["ready"], 2);
+}
+
+#[test]
+fn every_copy_lists_the_schedules_and_pauses_that_it_loses() {
+    let source = Shell::new();
+    let target = Shell::new();
+    for line in [
+        "queues create reports",
+        "queues pause reports",
+        "schedules create yearly --cron @yearly --queue reports",
+        "tubes put mail hello",
+        "tubes pause mail",
+        "tubes put other hello",
+    ] {
+        source.ok(line);
+    }
+    let import = import_line(&source, &target);
+    let as_plain_tube =
+        "reports: lost in the copy: queue settings, its schedules (yearly), its pause";
+    for (line, exit, of_queue) in [
+        (&*import, 1, "reports: its schedules (yearly) are lost"),
+        ("import --backup backup --out copy", 1, as_plain_tube),
+        ("export backup --binlog log", 0, as_plain_tube),
+    ] {
+        source
+            .run(line, "")
+            .expect_exit(exit, of_queue)
+            .expect_exit(exit, "mail: lost in the copy: its pause");
+    }
+    source.ok(&format!("{import} --tube other"));
+}
+
+#[test]
+fn an_import_without_a_progress_file_is_repeated_only_with_consent() {
+    let source = Shell::new();
+    let target = Shell::new();
+    source.ok("tubes put mail hello");
+    let import = import_line(&source, &target);
+    source.ok(&import);
+    // The target cannot be asked for the job once a worker has finished it.
+    target.ok("tubes clear mail --yes");
+    for (flag, exit) in [
+        ("", 1),
+        (" --jobs-only", 1),
+        (" --dry-run", 0),
+        (" --yes", 0),
+    ] {
+        source
+            .run(&format!("{import}{flag}"), "")
+            .expect_exit(exit, "would then run twice");
+    }
+    assert_eq!(target.get("mail")["ready"], 1);
 }
 
 #[test]

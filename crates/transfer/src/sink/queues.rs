@@ -205,6 +205,10 @@ impl RestorePlan {
                     "{current}: its tags and SQS-only attributes, such as DelaySeconds and ContentBasedDeduplication, are lost; set them again"
                 ));
             }
+            if let Some(schedules) = managed.describe_schedules(current) {
+                let loss = format!("{current}: {schedules} are lost; create them again");
+                self.losses.push(loss);
+            }
             let consumer = self.check_consumer(current, annotations)?;
             let mut settings = change.settings;
             let limits = take_limits(&mut settings);

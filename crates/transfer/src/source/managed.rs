@@ -12,11 +12,12 @@ use trellis_cli::{
     output::{failed_job_count, message_count},
     utc,
 };
+use trellis_push::Schedule;
 use trellis_queue::{
     ImportSize, JobRow, JobState, Row, TubeId, TubeRow,
     managed::{
-        Attributes, AttributesRow, DeadLetterInfo, MessageGroupId, MessageGroupRow, Policy,
-        QueueConfig, QueueRow,
+        Attributes, AttributesRow, DeadLetterInfo, DocumentKind, MessageGroupId, MessageGroupRow,
+        Policy, QueueConfig, QueueRow,
     },
 };
 use trellis_types::{JobId, Seconds, Timestamp, TubeName};
@@ -41,6 +42,8 @@ pub(crate) struct ManagedMetadata {
     trailer_bytes: BTreeMap<JobId, u32>,
     /// The number of unresolved failed jobs of each selected queue. An import does not keep them.
     failed_jobs: BTreeMap<TubeName, u64>,
+    /// The names of the unfinished schedules, by their queue. An import does not keep them.
+    schedules: BTreeMap<String, Vec<String>>,
     /// The number of selected jobs that were reserved. An import makes them ready.
     in_flight: u64,
     /// The ID that the cluster would have given to its next job.
@@ -125,7 +128,15 @@ impl ManagedMetadata {
             // Deduplication records are not imported, because they refer to message IDs in the
             // source.
             Row::DedupRecord(_) => {}
-            // Documents, such as schedules and tokens, belong to no queue.
+            Row::Document(row) if row.document.kind == DocumentKind::Schedule => {
+                if let Some(schedule) = Schedule::read(&row.document.value)
+                    && (schedule.paused || schedule.next.is_some())
+                {
+                    let names = self.schedules.entry(schedule.queue).or_default();
+                    names.push(row.document.name);
+                }
+            }
+            // Other documents, such as tokens, belong to no queue.
             Row::Document(_) => {}
         }
     }
@@ -207,12 +218,21 @@ impl ManagedMetadata {
 
     /// Returns the remaining seconds of a queue's pause, if it is paused.
     pub(crate) fn pause_remaining(&self, name: &TubeName) -> Option<u32> {
-        let tube = self.tubes.get(&self.queues.get(name)?.0)?;
+        self.pause_of(self.tubes.get(&self.queues.get(name)?.0)?)
+    }
+
+    fn pause_of(&self, tube: &SavedTube) -> Option<u32> {
         let remaining_ms = self
             .clock
             .wall_ms(tube.paused_until?)
             .saturating_sub(utc::now_ms());
         (remaining_ms > 0).then(|| u32::try_from(remaining_ms.div_ceil(1_000)).unwrap_or(u32::MAX))
+    }
+
+    /// Names the schedules that send to a queue, if there are any.
+    pub(crate) fn describe_schedules(&self, queue: &TubeName) -> Option<String> {
+        let names = self.schedules.get(queue.as_str())?;
+        Some(format!("its schedules ({})", names.join(", ")))
     }
 
     /// Returns the key that sorts the messages of a queue by arrival.
@@ -390,9 +410,21 @@ impl ManagedMetadata {
                 }
             }
         }
-        let mut losses: BTreeMap<_, _> = queues
-            .map(|name| (name, vec!["queue settings".to_owned()]))
-            .collect();
+        let mut losses = BTreeMap::<_, Vec<String>>::new();
+        for name in queues {
+            let lost = losses.entry(name).or_default();
+            lost.push("queue settings".to_owned());
+            lost.extend(self.describe_schedules(name));
+        }
+        // Only a queue that is restored through the API keeps its pause.
+        let with_jobs: BTreeSet<_> = jobs.iter().map(|job| &job.tube).collect();
+        for tube in self.tubes.values() {
+            let name = &tube.name;
+            let is_plain = self.queue(name).is_none() && with_jobs.contains(name);
+            if (is_plain || losses.contains_key(name)) && self.pause_of(tube).is_some() {
+                losses.entry(name).or_default().push("its pause".to_owned());
+            }
+        }
         for ((tube, feature), count) in counts {
             losses
                 .entry(tube)

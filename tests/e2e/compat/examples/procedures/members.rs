@@ -103,7 +103,7 @@ fn a_split_brain_ends_with_the_jobs_of_both_sides() {
             other.wait_for_voters(2);
             println!("# a second backup does not replace the only copy");
             other.run_refused(&steps.command("backup save"), "exists");
-            other.run("trellis import --backup other.trellis --tube ledger --to 10.0.0.1:11300");
+            other.run("trellis import --backup other.trellis --tube ledger --to 10.0.0.1:11300 --progress other.txt");
             jobs.take_once(&kept);
         },
     );
