@@ -87,7 +87,7 @@ fn an_import_outside_a_move_keeps_the_settings_of_a_conversion() {
 
     let to = shell.cluster.address(0);
     shell.prints(
-        &format!("import --backup old.trellis --tube mail --to {to}"),
+        &format!("import --backup old.trellis --tube mail --to {to} --progress progress"),
         "mail exists and keeps history_s",
     );
     assert_eq!(shell.get("mail")["settings"], settings);

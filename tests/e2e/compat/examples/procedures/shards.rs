@@ -12,7 +12,7 @@ use crate::compat::examples::assert_contains;
 fn import(machine: &Machine, directory: &str, flags: &str) {
     let target = format!("--to {} --api 127.0.0.1:11303", machine.address());
     machine.run(&format!(
-        "trellis import --backup {directory}/*.trellis {target} --progress {directory}.txt {flags}"
+        "trellis import --backup {directory}/*.trellis {target} --progress $(mktemp) {flags}"
     ));
 }
 
