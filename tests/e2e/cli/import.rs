@@ -488,7 +488,7 @@ fn limited_tokens_can_plan_and_never_import_into_another_cluster() {
         drill.ok(line);
     }
     let import = format!(
-        "import --backup saved --tube q --tube absent --to {}",
+        "import --backup saved --tube q --tube absent --progress progress --to {}",
         drill.cluster.address(0)
     );
     drill

@@ -57,7 +57,10 @@ fn a_backup_of_one_shard_says_so_wherever_it_is_used() {
     assert_eq!(saved.json()["other_groups"], json!([1]));
 
     let file = saved.json()["file"].as_str().expect("a path").to_owned();
-    let import = format!("import --backup {file} --to {}", shell.cluster.address(0));
+    let import = format!(
+        "import --backup {file} --progress progress --to {}",
+        shell.cluster.address(0)
+    );
     for line in [
         "backup verify backups".to_owned(),
         format!("export {file} --binlog binlog"),
