@@ -316,7 +316,9 @@ fn a_scripted_import_needs_yes_only_for_a_loss() {
 
     target.ok(&format!("{from_backup} --tube simple"));
     source.ok(&format!("{live} --tube simple"));
-    target.ok(&format!("{from_backup} --tube ordered --jobs-only"));
+    target.ok(&format!(
+        "{from_backup} --tube ordered --jobs-only --progress progress"
+    ));
     assert_eq!(target.get("simple")["ready"], 2);
     assert_eq!(target.get("ordered")["ready"], 1);
 }

@@ -57,16 +57,13 @@ fn a_backup_of_one_shard_says_so_wherever_it_is_used() {
     assert_eq!(saved.json()["other_groups"], json!([1]));
 
     let file = saved.json()["file"].as_str().expect("a path").to_owned();
-    let import = format!(
-        "import --backup {file} --progress progress --to {}",
-        shell.cluster.address(0)
-    );
+    let import = format!("import --backup {file} --to {}", shell.cluster.address(0));
     for line in [
         "backup verify backups".to_owned(),
         format!("export {file} --binlog binlog"),
         format!("import --backup {file} --out copy"),
         format!("{import} --dry-run"),
-        import.clone(),
+        format!("{import} --progress all"),
     ] {
         assert_warns(&shell.ok(&line), "only shard 0, not shard 1");
     }
@@ -77,7 +74,7 @@ fn a_backup_of_one_shard_says_so_wherever_it_is_used() {
 
     // These commands cover all that they were asked for.
     for line in [
-        &format!("{import} --tube near"),
+        &format!("{import} --tube near --progress near"),
         "backup save backups --all-groups",
         "backup list backups --verify",
         "backup verify backups --group 1",

@@ -88,8 +88,14 @@ fn retries_affect_only_the_selected_jobs() {
             JobId(41)
         );
         fail(&owner, r#"{"displayName":"Print"}"#, "no paper");
-        for _ in 0..2 {
-            other.run_confirming(Procedure::read("retry-or-dismiss").script());
+        let procedure = Procedure::read("retry-or-dismiss");
+        other.run_confirming(procedure.script());
+        for line in procedure.script().lines() {
+            if line.contains("retry mail 41") {
+                other.run_refused(line, "already retried");
+            } else {
+                other.run_confirming(line);
+            }
         }
         let saved = fs::read_to_string(other.path("/srv/failed.json")).expect("a file");
         assert!(
