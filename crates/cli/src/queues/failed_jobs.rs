@@ -291,7 +291,7 @@ impl<'a> Plan<'a> {
         self.follow_pages(&part.queue, selection, progress)
     }
 
-    /// A script needs `--yes` for any selection, so that flag accepts this risk only for named jobs.
+    /// Any selection in a script needs `--yes`, so that accepts this risk only for named jobs.
     fn accepts_unchecked(&self, expected: Tally, confirm: &ConfirmArgs) -> Result<bool, Failure> {
         let reasons: BTreeSet<_> = self
             .parts
