@@ -63,7 +63,7 @@ fn a_backup_of_one_shard_says_so_wherever_it_is_used() {
         format!("export {file} --binlog binlog"),
         format!("import --backup {file} --out copy"),
         format!("{import} --dry-run"),
-        import.clone(),
+        format!("{import} --progress all"),
     ] {
         assert_warns(&shell.ok(&line), "only shard 0, not shard 1");
     }
@@ -74,7 +74,7 @@ fn a_backup_of_one_shard_says_so_wherever_it_is_used() {
 
     // These commands cover all that they were asked for.
     for line in [
-        &format!("{import} --tube near"),
+        &format!("{import} --tube near --progress near"),
         "backup save backups --all-groups",
         "backup list backups --verify",
         "backup verify backups --group 1",
