@@ -187,36 +187,25 @@ fn check_retries(shell: Shell) {
     assert_eq!(shell.get("mail")["ready"], 5);
 }
 
-#[test]
-fn a_script_retries_an_unchecked_job_only_by_its_id() {
-    let shell = with_failed_jobs(Shell::new(), 0);
-    shell.give_up_on("mail", "a job without a framework ID");
-    let warning = "warning: cannot check 1 failed job";
-    for line in [
-        "queues retry mail 1",
-        "queues retry mail --state failed",
-        "queues retry mail --state failed --yes",
-        "queues retry mail --state failed --limit 1 --yes",
-        "queues resend mail --state failed --yes",
-    ] {
-        shell.run(line, "").expect_exit(1, warning);
+fn check_unchecked_retry(shell: &Shell, reason: &str) {
+    for line in ["queues retry mail 1", "queues retry mail --state failed"] {
+        shell.run(line, "").expect_exit(1, reason);
     }
     shell.prints("queues failed mail", "msg_1");
     assert_eq!(shell.get("mail")["ready"], 0);
-
-    shell.give_up_on("mail", &job(2));
-    for flag in ["--dry-run", "--yes"] {
-        shell
-            .ok(&format!("queues retry mail --state failed {flag}"))
-            .expect_exit(0, " 1 job")
-            .expect_exit(0, "1 skipped (may have run since)");
-    }
-    shell.prints("queues retry mail 1 --yes", warning);
+    shell.prints("queues resend mail --state failed --yes", reason);
     shell.prints(
         "queues resend mail --state failed --yes",
-        "2 skipped (already resent)",
+        "1 skipped (already resent)",
     );
-    assert_eq!(shell.get("mail")["ready"], 2);
+    assert_eq!(shell.get("mail")["ready"], 1);
+}
+
+#[test]
+fn a_job_without_a_framework_id_needs_consent() {
+    let shell = with_failed_jobs(Shell::new(), 0);
+    shell.give_up_on("mail", "hello");
+    check_unchecked_retry(&shell, "warning: cannot check 1 failed job");
 }
 
 #[test]

@@ -28,9 +28,9 @@ use super::{
 use crate::{
     args::CommonArgs,
     client::{Client, ClientError},
-    confirm::{ConfirmArgs, accepts_risk, confirmed, warn},
+    confirm::{ConfirmArgs, accepts_risk, confirmed},
     exit::{Exit, Failure},
-    output::{failed_job_count, job_count, notice, one_line},
+    output::{failed_job_count, job_count, one_line},
 };
 
 #[derive(Clone, Copy, PartialEq)]
@@ -65,8 +65,6 @@ pub(super) struct Plan<'a> {
     /// The jobs that a limited retry has left out because their keys are full.
     full_keys: FullKeys,
     needs_confirmation: bool,
-    /// Whether the user has named each job.
-    is_named: bool,
 }
 
 /// A part of a [`Plan`]: a set of jobs in one queue, and the counts from their dry run.
@@ -102,7 +100,6 @@ impl<'a> Plan<'a> {
             parts: Vec::new(),
             full_keys: FullKeys::default(),
             needs_confirmation: limit.is_none(),
-            is_named: false,
         };
         let mut left = limit.map(|limit| limit as usize);
         read_each(client, pattern, Scope::FailedJobs, |queue| {
@@ -139,7 +136,6 @@ impl<'a> Plan<'a> {
             parts: Vec::new(),
             full_keys: FullKeys::default(),
             needs_confirmation: false,
-            is_named: false,
         };
         read_each(client, pattern, Scope::FailedJobs, |queue| {
             let selection = FailedJobSelection {
@@ -172,7 +168,6 @@ impl<'a> Plan<'a> {
             parts: Vec::new(),
             full_keys: FullKeys::default(),
             needs_confirmation: false,
-            is_named: true,
         };
         plan.add(queue, &SearchQuery::default(), Some(ids))?;
         Ok(plan)
@@ -249,11 +244,6 @@ impl<'a> Plan<'a> {
         // `unchecked` counts the failed jobs that may already have run again. If the user has
         // declined to retry those, ask whether to retry the other jobs.
         let has_declined = expected.unchecked > 0;
-        if has_declined && expected.done == 0 {
-            let jobs = failed_job_count(expected.unchecked);
-            let reason = format!("nothing was retried, because {jobs} may have run again");
-            return Err(Failure::new(Exit::Failed, reason));
-        }
         if expected.done > 0 && !force && (self.needs_confirmation || has_declined) {
             confirmed(&self.describe(&failed_job_count(expected.done)), confirm)?;
         }
@@ -291,7 +281,6 @@ impl<'a> Plan<'a> {
         self.follow_pages(&part.queue, selection, progress)
     }
 
-    /// Any selection in a script needs `--yes`, so that accepts this risk only for named jobs.
     fn accepts_unchecked(&self, expected: Tally, confirm: &ConfirmArgs) -> Result<bool, Failure> {
         let reasons: BTreeSet<_> = self
             .parts
@@ -306,23 +295,11 @@ impl<'a> Plan<'a> {
         let risk =
             format!("cannot check {jobs} for a later run, so a retry may repeat work: {reasons}");
         let action = self.describe(&failed_job_count(expected.done + expected.unchecked));
-        let question = format!("{action}, including {} unchecked", expected.unchecked);
-        if self.is_named {
-            return accepts_risk(&risk, &question, confirm);
-        }
-        let is_accepted = if confirm.yes || confirm.dry_run {
-            warn(&risk);
-            false
-        } else {
-            // Without a terminal, the error would wrongly suggest that `--yes` accepts.
-            accepts_risk(&risk, &question, confirm).unwrap_or(false)
-        };
-        if !is_accepted {
-            notice(
-                "to retry the unchecked jobs, name their IDs, or run the command on a terminal without --yes",
-            );
-        }
-        Ok(is_accepted)
+        accepts_risk(
+            &risk,
+            &format!("{action}, including {} unchecked", expected.unchecked),
+            confirm,
+        )
     }
 
     /// Returns the names of the queues that the plan changes, or the pattern if there are none.

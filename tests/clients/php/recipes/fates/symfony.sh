@@ -38,7 +38,7 @@ retry_in_framework() {
 }
 
 retry_in_trellis() {
-    trellis queues failed emails --name "$1" | awk '/^msg_/ {print $1}' | xargs trellis queues retry emails --yes
+    trellis queues retry emails --state failed --name "$1" --yes
     work succeed 1
 }
 

@@ -103,10 +103,6 @@ fn retries_affect_only_the_selected_jobs() {
             "{saved}"
         );
         assert_contains(&counts(&owner, "mail"), "ready 2, ");
-        for _ in 0..2 {
-            other.run(Procedure::read("retry-by-id").script());
-        }
-        assert_contains(&counts(&owner, "mail"), "ready 3, ");
         unselected.assert_kept(&owner);
     });
 }

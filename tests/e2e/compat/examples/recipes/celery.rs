@@ -38,9 +38,7 @@ fn follow_recipe(shell: &Shell) {
         (failures() > 0).then_some(()).ok_or(worker.output())
     });
     let before = failures();
-    shell.run(
-        "trellis queues failed celery --all --json | jq -r '.messages[].id' | xargs trellis queues retry celery --yes",
-    );
+    shell.run("trellis queues retry celery --state failed --yes");
     wait_until("the task to run again", || {
         (failures() > before).then_some(()).ok_or(worker.output())
     });
