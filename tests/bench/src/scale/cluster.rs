@@ -11,6 +11,7 @@ use anyhow::{Context, ensure};
 use crate::measurement::{RunResult, cpu_seconds, rss_bytes};
 use crate::plan::{Load, Mix, Plan};
 use crate::servers::{ADMIN_PORT_OFFSET, Cgroup, Launcher, Server, api_address, find_leader};
+use crate::thread_usage::ThreadUsage;
 use crate::{drive, servers};
 
 /// A local cluster that can be stopped and restarted with the same data and ports.
@@ -59,6 +60,27 @@ impl Cluster {
         };
         cluster.start_nodes()?;
         Ok(cluster)
+    }
+
+    /// Starts two shards of one node each, and assigns the tubes that match `pattern` to shard 1.
+    /// Such a cluster cannot be restarted.
+    pub(super) fn two_shards(
+        program: &Path,
+        pattern: &str,
+        launcher: Launcher,
+        settings: &[&str],
+    ) -> anyhow::Result<Self> {
+        let settings: Vec<_> = settings.iter().map(ToString::to_string).collect();
+        let server = Server::trellis_with_two_shards(program, 1, pattern, &settings, &launcher)?;
+        Ok(Self {
+            program: program.to_owned(),
+            nodes: 1,
+            launcher,
+            settings,
+            base_port: server.targets[0].parse::<SocketAddr>()?.port(),
+            server: Some(server),
+            cgroups: Vec::new(),
+        })
     }
 
     /// Starts the nodes on the cluster's directory and ports. Returns the time until every node had
@@ -147,6 +169,11 @@ impl Cluster {
     pub(super) fn cpu_seconds(&self) -> Vec<f64> {
         let read = |pid| cpu_seconds(pid).unwrap_or(f64::NAN);
         self.pids().into_iter().map(read).collect()
+    }
+
+    /// Reads the CPU time of all nodes, more precisely than [`Self::cpu_seconds`].
+    pub(super) fn thread_usage(&self) -> anyhow::Result<ThreadUsage> {
+        ThreadUsage::read(&self.pids()).context("can't read the nodes' threads from /proc")
     }
 
     /// Returns the bytes that each node has written to storage since it started.

@@ -37,7 +37,8 @@ pub(crate) struct ScaleArgs {
     #[arg(long, default_value_t = 2.0)]
     pub(super) minutes: f64,
     /// Entries of the `commands` experiment, separated by commas, such as
-    /// `http:ListNames,sqs:PurgeQueue,beanstalk:Kick`. The default is all of them.
+    /// `http:ListNames,sqs:PurgeQueue,beanstalk:Kick`. The `growth` experiment runs the entries
+    /// that contain one of these texts. The default is all of them.
     #[arg(long, value_delimiter = ',')]
     pub(super) entries: Vec<String>,
     /// Seconds for which the `commands` experiment repeats each entry.

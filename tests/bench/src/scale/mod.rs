@@ -13,6 +13,7 @@ mod commands;
 mod connections;
 mod constrained;
 mod context;
+mod growth;
 mod operator;
 mod payload;
 mod progress;
@@ -69,6 +70,7 @@ const EXPERIMENTS: &[(&str, Experiment, DurationEstimate)] = &[
         commands::every_command,
         commands::estimate_seconds,
     ),
+    ("growth", growth::tenfold, |_| 300.0),
     (
         "scattered-clear",
         scattered::clear,
@@ -90,8 +92,8 @@ const EXPERIMENTS: &[(&str, Experiment, DurationEstimate)] = &[
 const DISK_BYTES_PER_JOB: f64 = 1_600.0;
 
 /// Runs the selected experiments and prints their results. Returns false if an experiment or one of
-/// its operations failed. A missed performance target counts as a failure only in the experiments
-/// with limited memory and a slow disk ([`constrained`]).
+/// its operations failed. A missed performance target counts as a failure only in [`growth`], and in
+/// the experiments with limited memory and a slow disk ([`constrained`]).
 pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
     let requested: Vec<&str> = args
         .only
@@ -167,6 +169,7 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
 fn estimate_disk_bytes(experiment: &str, args: &ScaleArgs) -> f64 {
     match experiment {
         "commands" => 3e9 + 0.7e9 * args.jobs_factor,
+        "growth" => 1e9,
         name if name.starts_with("scattered") => 30e3 * args.scattered as f64,
         _ => args.jobs.max(2 * args.storm) as f64 * DISK_BYTES_PER_JOB,
     }

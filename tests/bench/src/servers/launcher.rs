@@ -2,11 +2,9 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
-
-/// The argument of `timeout` for a command of [`Launcher::run`].
-const RUN_TIMEOUT: &str = "1h";
 
 /// The paths for one server, and the builder of its commands.
 #[derive(Clone, Debug)]
@@ -22,6 +20,8 @@ pub(crate) struct Launcher {
     pub(crate) trace: Option<PathBuf>,
     /// Additional environment variables. The server's child processes inherit them.
     pub(crate) environment: Vec<(&'static str, String)>,
+    /// The time after which [`Self::run`] stops its command.
+    pub(crate) run_timeout: Duration,
     /// The path of the [`WorkDir`](super::WorkDir) that contains `dir`.
     pub(super) work_dir: PathBuf,
 }
@@ -67,7 +67,8 @@ impl Launcher {
         let mut command = self.command("timeout");
         // A relative path must survive the change of directory. A bare name is left to `PATH`.
         let program = program.canonicalize().unwrap_or_else(|_| program.into());
-        command.arg(RUN_TIMEOUT).arg(program).args(args);
+        command.arg(self.run_timeout.as_secs().to_string());
+        command.arg(program).args(args);
         command.envs(variables.iter().cloned());
         let output = command.current_dir(&self.dir).output()?;
         let stderr = String::from_utf8_lossy(&output.stderr);

@@ -123,10 +123,11 @@ impl Server {
         program: &Path,
         nodes: u16,
         pattern: &str,
+        settings: &[String],
         launcher: &Launcher,
     ) -> anyhow::Result<Self> {
         let base_port = free_ports(2 * nodes * 10)?;
-        let mut server = Self::spawn_local(program, nodes, 2, base_port, &[], launcher)?;
+        let mut server = Self::spawn_local(program, nodes, 2, base_port, settings, launcher)?;
         // The placement succeeds once the shards are joined. The check for readiness must follow
         // it, because that puts a job, and a cluster that has held one cannot become a shard.
         server.wait_until(1, |node| {

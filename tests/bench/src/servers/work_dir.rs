@@ -14,6 +14,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use anyhow::Context;
 use tokio::signal::unix::{SignalKind, signal};
@@ -109,6 +110,7 @@ impl WorkDir {
             dir,
             log: self.logs_dir.join(format!("{name}.out")),
             trace: None,
+            run_timeout: Duration::from_hours(1),
             environment: Vec::new(),
             work_dir: self.path.clone(),
         })

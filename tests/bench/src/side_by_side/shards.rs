@@ -236,7 +236,7 @@ impl Cluster {
         let server = match route {
             Route::Unsharded => Server::trellis(program, nodes, &launcher)?,
             Route::Local | Route::Forwarded => {
-                Server::trellis_with_two_shards(program, nodes, LOAD_TUBES, &launcher)?
+                Server::trellis_with_two_shards(program, nodes, LOAD_TUBES, &[], &launcher)?
             }
         };
         // Each blocked worker waits in its node's own shard, as it does without shards.
