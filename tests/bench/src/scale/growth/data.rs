@@ -16,7 +16,7 @@ use crate::scale::bulk::{open_tube, put};
 use crate::scale::{payload, queues};
 use crate::servers::api_address;
 
-/// The tubes of shard 1, which are 55% of the tenants at both sizes.
+/// The tubes of shard 1, which are 11% of the tenants at both sizes.
 pub(super) const SHARD_1: &str = "tenant.1*";
 
 /// The jobs of `mail`, a converted tube with history, keys and labels.
@@ -27,9 +27,9 @@ const BACKLOG_JOBS: usize = 5_000;
 /// The dead letters of `orders`, which are in `orders-dead`.
 const DEAD_LETTERS: usize = 2_000;
 /// Small queues like `mail`, called `tenant.N`, each with one job of each fate in [`MIXED`].
-const TENANTS: usize = 200;
+const TENANTS: usize = 100;
 /// Plain tubes with one job, called `tube.N`.
-const TUBES: usize = 2_000;
+const TUBES: usize = 1_000;
 /// The schedules, tokens, webhooks, empty queues and blocked workers.
 const OBJECTS: usize = 50;
 /// The distinct keys, job names and error texts.
