@@ -92,8 +92,8 @@ const EXPERIMENTS: &[(&str, Experiment, DurationEstimate)] = &[
 const DISK_BYTES_PER_JOB: f64 = 1_600.0;
 
 /// Runs the selected experiments and prints their results. Returns false if an experiment or one of
-/// its operations failed. A missed performance target counts as a failure only in [`growth`], and in
-/// the experiments with limited memory and a slow disk ([`constrained`]).
+/// its operations failed. A missed performance target counts as a failure only in [`growth`], and
+/// in the experiments with limited memory and a slow disk ([`constrained`]).
 pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
     let requested: Vec<&str> = args
         .only
