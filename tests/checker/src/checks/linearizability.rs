@@ -247,6 +247,13 @@ impl<'a> SearchScope<'a> {
         matches!(self.search(steps, rules), SearchResult::NoOrder(_))
     }
 
+    /// Whether the search fails at a step that has ended by `time`. In a history that was cut at
+    /// that time, a step that ends later may fail only because its cause was cut off.
+    fn fails_by(&self, steps: &[Step], time: Nanos) -> bool {
+        let result = self.search(steps, Rules::ALL);
+        matches!(result, SearchResult::NoOrder(dead_end) if steps[dead_end.step].to <= time)
+    }
+
     /// Returns the first of `rules` whose removal makes `steps` linearizable.
     fn violated_rule(&self, steps: &[Step], rules: &[Rule]) -> Option<Rule> {
         let has_order_without = |rule: &&Rule| {
@@ -371,7 +378,7 @@ fn explain_tube(
     let (reduced, reduced_steps) = sub_scope(&jobs);
     // A `stats-tube` reply cannot be judged without all jobs of the tube.
     let is_stats_tube = matches!(failed_step.model_op, ModelOp::StatsTube { .. });
-    if is_stats_tube || !reduced.has_no_order(&reduced_steps, Rules::ALL) {
+    if is_stats_tube || !reduced.fails_by(&reduced_steps, failed_step.to) {
         let whole_tube = SearchScope::for_tube(run, partition, tube, tube.jobs.clone());
         let mut finding =
             whole_tube.explain(run, partition, steps.to_vec(), dead_end, &Rule::TUBE_RULES);
@@ -384,7 +391,7 @@ fn explain_tube(
         let mut fewer = jobs.clone();
         fewer.remove(index);
         let (sub_scope, steps) = sub_scope(&fewer);
-        if sub_scope.has_no_order(&steps, Rules::ALL) {
+        if sub_scope.fails_by(&steps, failed_step.to) {
             jobs = fewer;
         } else {
             index += 1;
