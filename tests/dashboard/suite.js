@@ -249,7 +249,8 @@ browserTest('a schedule is previewed, created, run, paused, edited and deleted',
   await button('Edit… report').click();
   await page.getByLabel('When').fill('*/15 * * * *');
   await button('Save').click();
-  await shows(/^Every 15 minutes/);
+  // The form previews the same text, but only the row's version allows the next change.
+  await page.locator('tbody', { hasText: 'Every 15 minutes' }).waitFor();
   await button('Resume report').click();
   await page.locator('tbody', { hasText: 'in 1' }).waitFor();
   const { schedules } = await callApi('GET', '/schedules');
