@@ -6,7 +6,8 @@
 //!
 //! - An *unseen reserve* may have reserved a job without its client learning of it. Its outcome is
 //!   unknown, the cluster may have revoked its first reservation (design 7.9), or its first attempt
-//!   in another group may have been lost (ADR 0013).
+//!   in another group may have been lost (ADR 0013). A revoked `reserve-job` can have held only its
+//!   own job, so it is a step of that job instead.
 //! - An *unseen put* has an unknown outcome, and no later reply showed its body, so the ID of its
 //!   job is unknown.
 
@@ -199,7 +200,7 @@ impl Partition {
         let mut steps: Vec<Step> = job_history
             .ops
             .iter()
-            .filter_map(|op| job_step(run, *op, 0))
+            .flat_map(|op| steps_of(run, *op, 0))
             .collect();
         if steps.iter().any(|step| makes_kickable(&step.model_op))
             && let Some(tube) = self.tubes.get(&job_history.tube)
@@ -250,7 +251,7 @@ impl Partition {
             let ops = self.jobs[*job].ops.iter();
             // Skip peeks at the tube here, because `tube.ops` contains them too.
             let job_ops = ops.filter(|op| !is_tube_peek(&run.ops[**op].call));
-            steps.extend(job_ops.filter_map(|op| job_step(run, *op, job_index)));
+            steps.extend(job_ops.flat_map(|op| steps_of(run, *op, job_index)));
         }
         let tube_ops = tube.ops.iter();
         steps.extend(
@@ -298,6 +299,23 @@ fn makes_kickable(model_op: &ModelOp) -> bool {
     }
 }
 
+/// Returns the steps of an operation on one job, in the order in which they take effect.
+fn steps_of(run: &Run, index: usize, job: usize) -> impl Iterator<Item = Step> {
+    let op = &run.ops[index];
+    let revoked_attempt = run.may_repeat_reserve_job(op).then_some(Step {
+        op: Some(index),
+        from: op.invoked_at,
+        to: Nanos::MAX,
+        model_op: ModelOp::RevokedReserveJob {
+            job,
+            session: op.connection,
+            replied_at: op.completed_at,
+        },
+        try_first: false,
+    });
+    revoked_attempt.into_iter().chain(job_step(run, index, job))
+}
+
 /// Converts an operation on one job into a step. Returns `None` if it constrains nothing, like a
 /// refused request or a read that may be stale.
 fn job_step(run: &Run, index: usize, job: usize) -> Option<Step> {
@@ -332,6 +350,7 @@ fn job_step(run: &Run, index: usize, job: usize) -> Option<Step> {
         },
         (Call::ReserveJob { .. }, Some(_)) => ModelOp::ReserveJobNotFound {
             job,
+            session,
             must_take_over,
         },
         (Call::Delete { .. }, Some(Reply::Deleted) | None) => ModelOp::Delete { job, session },

@@ -474,7 +474,14 @@ impl Search<'_, '_> {
         steps
             .into_iter()
             .filter(|step| !self.is_placed[*step] && self.steps[*step].from <= frame.latest)
+            .filter(|step| !self.is_overtaken(*step))
             .collect()
+    }
+
+    /// Whether the next step of the same operation is placed, so that it is too late for this one.
+    fn is_overtaken(&self, step: usize) -> bool {
+        let next = self.steps.get(step + 1);
+        next.is_some_and(|next| next.op == self.steps[step].op) && self.is_placed[step + 1]
     }
 }
 

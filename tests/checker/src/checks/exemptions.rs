@@ -41,6 +41,7 @@ pub(super) fn count(run: &Run, partition: &Partition, coverage: &mut Coverage) {
                 "unseen reserve in the tube",
                 reply.is_some() && may_miss_job,
             ),
+            ("revoked reserve-job", run.may_repeat_reserve_job(op)),
             ("pause may be lost", is_pause && !run.keeps_pause(op)),
         ] {
             coverage.excuse(label, is_excused);

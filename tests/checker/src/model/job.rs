@@ -15,6 +15,18 @@ use crate::{
 /// have reserved a job without its client learning of it.
 pub(crate) const UNKNOWN_SESSION: u64 = u64::MAX;
 
+/// This bit is set in every placeholder holder, and in no connection ID.
+const PLACEHOLDER_BIT: u64 = 1 << 63;
+
+/// Returns the placeholder holder of a job that a revoked `reserve-job` of `session` took.
+pub(super) fn revoked_attempt_of(session: u64) -> u64 {
+    session | PLACEHOLDER_BIT
+}
+
+fn is_placeholder(holder: u64) -> bool {
+    holder & PLACEHOLDER_BIT != 0
+}
+
 /// The properties of a job that never change.
 #[derive(Clone, Debug)]
 pub(crate) struct JobParams {
@@ -299,9 +311,7 @@ impl Job {
             };
             let mut job = ready.job.clone();
             job.reserve(UNKNOWN_SESSION, params, reserve_window, context);
-            if let Phase::Reserved { until, .. } = &mut job.phase {
-                *until = unseen_until.min(*until);
-            }
+            job.end_reservation_by(unseen_until);
             let from = ready.from;
             states.push(PossibleState {
                 job,
@@ -348,9 +358,11 @@ impl Job {
         } = self.phase
         {
             let may_be_moving = context.run.may_be_moving(holder, from, until);
+            // A reservation that is revoked before its TTR ends is no timeout.
+            let may_have_expired = from <= until;
             job.timeouts.increment(
                 until < context.end_of(holder).ended_at() && !may_be_moving && context.exact,
-                context.exact,
+                may_have_expired && context.exact,
             );
         }
         job.phase = Phase::Ready;
@@ -373,9 +385,16 @@ impl Job {
         };
         // An unseen reservation raises only the maximum, because the cluster may revoke it without
         // counting it (design 7.9).
-        let is_counted = holder != UNKNOWN_SESSION;
+        let is_counted = !is_placeholder(holder);
         self.reserves
             .increment(is_counted && context.exact, context.exact);
+    }
+
+    /// Makes the job's reservation end at `time`, unless it expires earlier.
+    pub(crate) fn end_reservation_by(&mut self, time: Nanos) {
+        if let Phase::Reserved { until, .. } = &mut self.phase {
+            *until = time.min(*until);
+        }
     }
 
     /// Whether `session` may take over the reservation of a failed node.
@@ -390,11 +409,11 @@ impl Job {
     }
 
     /// Whether an operation that needs the reservation may get `NOT_FOUND` because another session
-    /// has it. `session` is the operation's own, if it could be the holder. If `must_take_over` is
-    /// set, a holder that has ended is no reason.
+    /// has it. `own_holder` is no reason, and if `must_take_over` is set, neither is a holder that
+    /// has ended.
     pub(crate) fn is_reserved_by_other(
         &self,
-        session: Option<u64>,
+        own_holder: u64,
         must_take_over: bool,
         params: &JobParams,
         window: TimeWindow,
@@ -408,7 +427,7 @@ impl Job {
             && context
                 .run
                 .has_ended(holder, JobId(params.id), window.op_interval.0);
-        Some(holder) != session && !is_claimable
+        holder != own_holder && !is_claimable
     }
 
     /// Whether `session` may release, bury or touch the job, or delete it while it is reserved.
@@ -517,9 +536,10 @@ impl Job {
                 until,
             } => {
                 // An unseen reservation shows its whole TTR until it is revoked.
-                let until = match holder {
-                    UNKNOWN_SESSION => window.to.saturating_add(Nanos::from(stats.ttr.0) * SECOND),
-                    _ => until,
+                let until = if is_placeholder(holder) {
+                    window.to.saturating_add(Nanos::from(stats.ttr.0) * SECOND)
+                } else {
+                    until
                 };
                 // An orphaned reservation ends with its grace period.
                 let end = context.end_of(holder);

@@ -1,6 +1,6 @@
 //! The operations of the model.
 
-use crate::history::{JobStats, TubeStats};
+use crate::history::{JobStats, Nanos, TubeStats};
 
 /// A request combined with its reply, in the form that the model checks. A `job` is an index into
 /// the model's jobs, and a `session` is a connection ID. For `must_take_over`, see
@@ -19,9 +19,18 @@ pub(crate) enum ModelOp {
         session: u64,
         in_order: bool,
     },
+    /// The first attempt of a `reserve-job`, whose reservation the cluster has revoked (design 7.9).
+    /// The node has then repeated the command, and replied at `replied_at`. The model allows one
+    /// such attempt, because a second revocation needs a second fault during the same command.
+    RevokedReserveJob {
+        job: usize,
+        session: u64,
+        replied_at: Nanos,
+    },
     /// A `reserve-job` that did not get the job.
     ReserveJobNotFound {
         job: usize,
+        session: u64,
         must_take_over: bool,
     },
     Delete {
@@ -107,6 +116,7 @@ impl ModelOp {
         match self {
             Self::Put { job, .. }
             | Self::Reserve { job, .. }
+            | Self::RevokedReserveJob { job, .. }
             | Self::ReserveJobNotFound { job, .. }
             | Self::DeleteNotFound { job, .. }
             | Self::Delete { job, .. }

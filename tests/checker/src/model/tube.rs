@@ -12,7 +12,7 @@ use std::{
 
 use super::{
     Job, JobParams, ModelOp, Phase, Rule, TimeWindow, UnseenReserves,
-    job::{ModelContext, PossibleState},
+    job::{ModelContext, PossibleState, revoked_attempt_of},
 };
 use crate::history::{Nanos, SECOND};
 
@@ -241,10 +241,33 @@ impl<'a> Tube<'a> {
                 session,
                 in_order,
             } => self.reserve(*job, *session, *in_order, window),
+            ModelOp::RevokedReserveJob {
+                job,
+                session,
+                replied_at,
+            } => self.map_states_for(*job, Some(*session), window, |state, within| {
+                let is_allowed = self.may_reserve(state, *session, false, within);
+                let holder = revoked_attempt_of(*session);
+                state.reserve(holder, &self.params[*job], within, &self.context);
+                state.end_reservation_by(*replied_at);
+                is_allowed.then_some(0)
+            }),
+            // The command fails if its own session holds the job. Its revoked attempt is no such
+            // reason, because it is repeated only after the revocation.
             ModelOp::ReserveJobNotFound {
                 job,
+                session,
                 must_take_over,
-            } => self.not_found(*job, None, *must_take_over, window, Job::is_missing),
+            } => self.map_states(*job, window, |state| {
+                let is_reserved = state.is_reserved_by_other(
+                    revoked_attempt_of(*session),
+                    *must_take_over,
+                    &self.params[*job],
+                    window,
+                    &self.context,
+                );
+                (state.is_missing() || is_reserved).then_some(0)
+            }),
             ModelOp::Delete { job, session } => {
                 self.map_states_for(*job, Some(*session), window, |job, _| {
                     let free = !matches!(
@@ -260,13 +283,7 @@ impl<'a> Tube<'a> {
                 job,
                 session,
                 must_take_over,
-            } => self.not_found(
-                *job,
-                Some(*session),
-                *must_take_over,
-                window,
-                Job::is_missing,
-            ),
+            } => self.not_found(*job, *session, *must_take_over, window, Job::is_missing),
             ModelOp::Release {
                 job,
                 session,
@@ -292,7 +309,7 @@ impl<'a> Tube<'a> {
                 job,
                 session,
                 must_take_over,
-            } => self.not_found(*job, Some(*session), *must_take_over, window, |job| {
+            } => self.not_found(*job, *session, *must_take_over, window, |job| {
                 !matches!(job.phase, Phase::Reserved { .. })
             }),
             ModelOp::KickJob {
@@ -366,12 +383,12 @@ impl<'a> Tube<'a> {
     fn not_found(
         &self,
         index: usize,
-        session: Option<u64>,
+        session: u64,
         must_take_over: bool,
         window: TimeWindow,
         is_unavailable: impl Fn(&Job) -> bool,
     ) -> Outcomes {
-        self.map_states_for(index, session, window, |job, _| {
+        self.map_states_for(index, Some(session), window, |job, _| {
             let params = &self.params[index];
             (is_unavailable(job)
                 || job.is_reserved_by_other(session, must_take_over, params, window, &self.context))
@@ -485,6 +502,20 @@ impl<'a> Tube<'a> {
         })
     }
 
+    /// Whether `session` may get `job` with a `reserve` if `in_order` is set, and otherwise with a
+    /// `reserve-job`.
+    fn may_reserve(&self, job: &Job, session: u64, in_order: bool, window: TimeWindow) -> bool {
+        match job.phase {
+            Phase::Ready => true,
+            Phase::Delayed { .. } | Phase::Buried { .. } => !in_order,
+            Phase::Reserved { .. } => {
+                !self.context.rules.contains(Rule::SingleReservation)
+                    || (!in_order && job.may_be_taken_over(session, window, &self.context))
+            }
+            Phase::Absent | Phase::Deleted => false,
+        }
+    }
+
     fn reserve(&self, index: usize, session: u64, in_order: bool, window: TimeWindow) -> Outcomes {
         if in_order
             && window.to < self.pause.earliest_end
@@ -494,15 +525,7 @@ impl<'a> Tube<'a> {
         }
         let reserve_outcomes =
             self.map_states_for(index, Some(session), window, |job, within| {
-                let is_allowed = match job.phase {
-                    Phase::Ready => true,
-                    Phase::Delayed { .. } | Phase::Buried { .. } => !in_order,
-                    Phase::Reserved { .. } => {
-                        !self.context.rules.contains(Rule::SingleReservation)
-                            || (!in_order && job.may_be_taken_over(session, within, &self.context))
-                    }
-                    Phase::Absent | Phase::Deleted => false,
-                };
+                let is_allowed = self.may_reserve(job, session, in_order, within);
                 job.reserve(session, &self.params[index], within, &self.context);
                 is_allowed.then_some(0)
             })?;

@@ -305,6 +305,22 @@ impl Run {
                 || self.groups.all().iter().any(may_be_suspended))
     }
 
+    /// Whether `op` is a `reserve-job` whose reply may be that of a second attempt, after the
+    /// cluster has revoked the first.
+    pub(crate) fn may_repeat_reserve_job(&self, op: &Operation) -> bool {
+        let (Call::ReserveJob { job }, Some(Reply::Reserved { .. } | Reply::NotFound)) =
+            (&op.call, op.reply())
+        else {
+            return false;
+        };
+        let (from, to) = (op.invoked_at, op.completed_at);
+        // Only a node of the job's own group repeats it, or the proxy. A router does not.
+        let node = self.node_in(&self.connections[&op.connection], job.group());
+        self.may_be_revoked(op)
+            && (self.may_be_suspended(node, job.group(), from, to)
+                || self.may_be_moving(op.connection, from, to))
+    }
+
     /// Returns until when an attempt of this reserve may take effect in another group, which owns
     /// `tube`, if the client's node may have lost its reply and repeated it.
     pub(crate) fn lost_attempt_until(&self, op: &Operation, tube: &TubeName) -> Option<Nanos> {

@@ -71,6 +71,22 @@ fn ids_increase_within_a_group_and_identify_it() {
 }
 
 #[test]
+fn a_reserve_job_is_revoked_only_by_a_fault_in_the_group_of_its_job() {
+    let delivered_early = |frozen| {
+        let mut fixture = two_groups();
+        let reserve_job = Call::ReserveJob { job: JobId(1) };
+        fixture
+            .fault_of(FREEZE, &[frozen], 610, 3_900)
+            .op(1, 90, 100, put("a", 1, 60, 10), inserted(1))
+            .op(2, 600, 4_000, reserve_job, Reply::NotFound)
+            .op(1, 2_500, 2_510, reserve(0), reserved(1, "a"));
+        fixture
+    };
+    delivered_early("n1").assert_passes();
+    delivered_early("n2").assert_violates(I9);
+}
+
+#[test]
 fn each_group_has_its_own_log_and_cluster_time() {
     let mut fixture = two_groups();
     fixture

@@ -9,6 +9,7 @@ mod groups;
 mod jobs;
 mod managed;
 mod progress;
+mod revocations;
 mod sessions;
 mod stalls;
 mod tubes;

@@ -290,6 +290,22 @@ fn an_unseen_reservation_is_counted_only_while_it_lasts() {
         .assert_passes();
 }
 
+/// The excerpt ends with the violation, before job 2 is put. The reserve that later gets that job
+/// is then unexplained, which must not make it the culprit.
+#[test]
+fn a_finding_does_not_blame_a_job_that_is_put_after_the_violation() {
+    let verdict = Fixture::new()
+        .op(1, 90, 100, put("a", 1, 0, 10), inserted(1))
+        .op(2, 150, 3_000, reserve(5), reserved(2, "b"))
+        .op(3, 200, 210, reserve(0), Reply::TimedOut)
+        .op(3, 300, 310, reserve(0), reserved(1, "a"))
+        .op(1, 2_900, 2_910, put("b", 1, 0, 10), inserted(2))
+        .verdict()
+        .to_string();
+    assert!(verdict.contains("job 1 [a] of tube t"), "{verdict}");
+    assert!(!verdict.contains("job 2 [b] of tube t"), "{verdict}");
+}
+
 #[test]
 fn final_counters_that_differ_from_the_jobs_are_detected() {
     let mut fixture = Fixture::new();
