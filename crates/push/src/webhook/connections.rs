@@ -76,18 +76,23 @@ impl Connections {
         }
     }
 
-    /// Sends a request. The caller enforces `timeout`.
+    /// Sends a request to `url`. The caller enforces `timeout`.
     pub(super) async fn execute(
         &self,
+        url: &Url,
         request: http::Request<Bytes>,
         timeout: Duration,
     ) -> reqwest::Result<Response> {
-        let request = Request::try_from(request)?;
-        let receiver = pool_key(request.url(), timeout);
+        // `Request::try_from` would parse the URL again.
+        let (head, body) = request.into_parts();
+        let mut request = Request::new(head.method, url.clone());
+        *request.headers_mut() = head.headers;
+        *request.body_mut() = Some(body.into());
+        let receiver = pool_key(url, timeout);
         let now = Instant::now();
         let uses_large_pool = self.usage.lock().start(&receiver, now);
         let kind = ClientKind {
-            is_plain_http: request.url().scheme() == "http",
+            is_plain_http: url.scheme() == "http",
             connect_timeout: receiver.1,
             pool_size: pool_size(uses_large_pool),
         };

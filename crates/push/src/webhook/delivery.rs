@@ -140,7 +140,7 @@ impl WebhookClient {
         let (url, timeout) = (&config.endpoint.url, config.request_timeout());
         // Check the URL here, because an IP literal bypasses the resolver that enforces the policy
         // for host names.
-        if let Err(refused) = self.policy.check(url.as_str()) {
+        if let Err(refused) = self.policy.check_parsed(url) {
             return DeliveryOutcome::Refused(refused.to_string());
         }
         let id = format!("{}msg_{}", config.id_prefix, webhook.job);
@@ -175,7 +175,7 @@ impl WebhookClient {
         };
         let exchange = async {
             match &self.route {
-                Route::Network(connections) => connections.execute(request, timeout).await,
+                Route::Network(connections) => connections.execute(url, request, timeout).await,
                 Route::Custom(transport) => Ok(transport(request).await.into()),
             }
         };

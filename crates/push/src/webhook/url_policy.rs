@@ -71,20 +71,24 @@ impl UrlPolicy {
     ///
     /// A [`UrlPolicyError`] if the URL is invalid or not allowed.
     pub fn check(&self, url: &str) -> Result<Url, UrlPolicyError> {
-        let malformed =
-            |reason: &str| UrlPolicyError::Malformed(format!("invalid webhook URL: {reason}"));
         let parsed = Url::parse(url).map_err(|error| malformed(&error.to_string()))?;
-        let is_plain_http = match parsed.scheme() {
+        self.check_parsed(&parsed)?;
+        Ok(parsed)
+    }
+
+    /// Like [`Self::check`], for a URL that has been parsed.
+    pub(super) fn check_parsed(&self, url: &Url) -> Result<(), UrlPolicyError> {
+        let is_plain_http = match url.scheme() {
             "https" => false,
             "http" => true,
             _ => return Err(malformed("the URL must start with https://")),
         };
-        if !parsed.username().is_empty() || parsed.password().is_some() {
+        if !url.username().is_empty() || url.password().is_some() {
             return Err(malformed(
                 "the URL must not contain a user name or password; receivers authenticate webhooks by their signature",
             ));
         }
-        let host = parsed.host_str().unwrap_or_default();
+        let host = url.host_str().unwrap_or_default();
         if host.is_empty() {
             return Err(malformed("the URL has no host"));
         }
@@ -100,9 +104,13 @@ impl UrlPolicy {
                 }
             }
             None if is_plain_http && self.0.is_none() => Err(UrlPolicyError::PlainHttp),
-            _ => Ok(parsed),
+            _ => Ok(()),
         }
     }
+}
+
+fn malformed(reason: &str) -> UrlPolicyError {
+    UrlPolicyError::Malformed(format!("invalid webhook URL: {reason}"))
 }
 
 /// Parses a host that is an IP literal. The URL parser has already normalized alternative
