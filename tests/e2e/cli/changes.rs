@@ -205,6 +205,33 @@ fn a_webhook_keeps_its_grace_period_and_concurrency_and_a_schedule_shows_its_err
 }
 
 #[test]
+fn a_new_deduplication_id_keeps_the_mode_and_maximum_wait_of_each_queue() {
+    let shell = Shell::new();
+    shell.ok("queues create q.first --dedup-from /a --dedup-mode until-started");
+    shell.ok("queues create q.last --dedup-from /a --dedup-max-wait 30");
+    let rule = |queue: &str| {
+        let path = format!("/queues/{queue}");
+        shell.api().expect_ok("GET", &path, json!(null))["settings"]["from_body"]["dedup"].clone()
+    };
+    shell.ok("queues set q.* --dedup-from /b --yes");
+    let until_started = json!({"id": ["/b"], "mode": "until_started"});
+    let debounced = json!({"id": ["/b"], "mode": "latest", "max_wait_s": 30});
+    assert_eq!(rule("q.first"), until_started);
+    assert_eq!(rule("q.last"), debounced);
+
+    let latest = json!({"id": ["/b"], "mode": "latest"});
+    for (flags, expected) in [
+        ("--dedup-mode latest", &debounced),
+        ("--dedup-max-wait none", &latest),
+        ("--dedup-max-wait 30", &debounced),
+        ("--dedup-mode until-started", &until_started),
+    ] {
+        shell.ok(&format!("queues set q.last --dedup-from /b {flags}"));
+        assert_eq!(rule("q.last"), *expected, "{flags}");
+    }
+}
+
+#[test]
 fn a_replaced_schedule_keeps_the_settings_that_are_omitted() {
     let shell = Shell::new();
     shell.ok("queues create q");

@@ -159,7 +159,6 @@ enum Mode {
 /// The same settings for one or more queues, validated and not yet applied.
 struct Plan<'a> {
     client: &'a Client,
-    changes: ChangedSettings,
     only_new: bool,
     /// The name and settings of the dead-letter queue, if it has to be created.
     dead_letter_queue: Option<(&'a str, ChangedSettings)>,
@@ -170,9 +169,55 @@ struct PlannedQueue {
     name: String,
     /// The current settings; null if it is not a queue yet.
     before: Value,
+    changes: ChangedSettings,
     /// The settings with which it is created if it is not a queue yet.
     initial: ChangedSettings,
     impact: Impact,
+}
+
+impl PlannedQueue {
+    /// Describes a queue's change, as in `created: max_retries 5`, `changed: max_retries 3 -> 5` or
+    /// `unchanged`.
+    fn describe(&self, after: &Value) -> String {
+        let (requested, is_new) = (json!(self.changes), self.before.is_null());
+        let before = &self.before;
+        let mut changes = Vec::new();
+        let mut compare = |name: &str, old: &Value, new: &Value| {
+            if is_new {
+                changes.push(format!("{name} {}", setting_text(name, new)));
+            } else if old != new {
+                changes.push(setting_change(name, old, new));
+            }
+        };
+        for (name, value) in requested.as_object().into_iter().flatten() {
+            let (old, new) = (&before[name], &after[name]);
+            match value.as_object() {
+                Some(parts) => parts
+                    .keys()
+                    .for_each(|part| compare(&format!("{name}.{part}"), &old[part], &new[part])),
+                None => compare(name, old, new),
+            }
+        }
+        // A shorter history also shortens the period of failed jobs. A new queue shows this period
+        // if it has no retry limit, because a conversion otherwise keeps failed jobs for a week.
+        let is_relevant = !is_new || self.changes.max_retries == Some(None);
+        if is_relevant
+            && self.changes.history_s.is_some()
+            && self.changes.failed_history_s.is_none()
+        {
+            let name = "failed_history_s";
+            compare(name, &before[name], &json!(self.impact.settings)[name]);
+        }
+        if self.changes.sqs.is_some() && before[SQS].is_null() {
+            changes.insert(0, "for SQS clients".to_owned());
+        }
+        match (is_new, changes.is_empty()) {
+            (true, true) => "created".to_owned(),
+            (true, false) => format!("created: {}", changes.join(", ")),
+            (false, true) => "unchanged".to_owned(),
+            (false, false) => format!("changed: {}", changes.join(", ")),
+        }
+    }
 }
 
 impl<'a> Plan<'a> {
@@ -214,10 +259,12 @@ impl<'a> Plan<'a> {
             if only_new && !before.is_null() {
                 return Err(already_exists_error(name));
             }
+            let current = existing.as_ref().and_then(|queue| queue.settings.as_ref());
+            let changes = args.changes_from(&change.settings, current);
             let initial = if only_new || !before.is_null() {
-                change.settings.clone()
+                changes.clone()
             } else {
-                defaults::for_tube(&change.settings, existing.is_some())
+                defaults::for_tube(&changes, existing.is_some())
             };
             let proposed = ProposedChange {
                 settings: initial.clone(),
@@ -228,6 +275,7 @@ impl<'a> Plan<'a> {
             queues.push(PlannedQueue {
                 name: name.clone(),
                 before,
+                changes,
                 initial,
                 impact,
             });
@@ -241,7 +289,6 @@ impl<'a> Plan<'a> {
         });
         Ok(Self {
             client,
-            changes: change.settings,
             only_new,
             dead_letter_queue,
             queues,
@@ -282,10 +329,10 @@ impl<'a> Plan<'a> {
                     .as_ref()
                     .map(retry_summary)
                     .unwrap_or_default();
-                let (name, change) = (&queue.name, self.describe(queue, &all_settings(&after)));
+                let (name, change) = (&queue.name, queue.describe(&all_settings(&after)));
                 print(&format!("{name}: {change}\n{name}: {summary}\n"));
                 let rule = after.settings.and_then(|settings| settings.from_body);
-                if self.changes.per_key.is_some()
+                if queue.changes.per_key.is_some()
                     && queue.before.is_null()
                     && after.ready + after.in_flight > 0
                     && rule.is_none()
@@ -307,8 +354,8 @@ impl<'a> Plan<'a> {
         {
             print(&format!("{name} would be created\n"));
         }
-        let requested = json!(self.changes);
         for queue in &self.queues {
+            let requested = json!(queue.changes);
             let report = json!({
                 "dry_run": true,
                 "name": queue.name,
@@ -325,54 +372,11 @@ impl<'a> Plan<'a> {
                 format!(
                     "{} would be {}\n{}{}",
                     queue.name,
-                    self.describe(queue, &requested),
+                    queue.describe(&requested),
                     format_effects(queue, &requested),
                     format_samples(&queue.impact.samples)
                 )
             });
-        }
-    }
-
-    /// Describes a queue's change, as in `created: max_retries 5`, `changed: max_retries 3 -> 5` or
-    /// `unchanged`.
-    fn describe(&self, queue: &PlannedQueue, after: &Value) -> String {
-        let (requested, is_new) = (json!(self.changes), queue.before.is_null());
-        let before = &queue.before;
-        let mut changes = Vec::new();
-        let mut compare = |name: &str, old: &Value, new: &Value| {
-            if is_new {
-                changes.push(format!("{name} {}", setting_text(name, new)));
-            } else if old != new {
-                changes.push(setting_change(name, old, new));
-            }
-        };
-        for (name, value) in requested.as_object().into_iter().flatten() {
-            let (old, new) = (&before[name], &after[name]);
-            match value.as_object() {
-                Some(parts) => parts
-                    .keys()
-                    .for_each(|part| compare(&format!("{name}.{part}"), &old[part], &new[part])),
-                None => compare(name, old, new),
-            }
-        }
-        // A shorter history also shortens the period of failed jobs. A new queue shows this period
-        // if it has no retry limit, because a conversion otherwise keeps failed jobs for a week.
-        let is_relevant = !is_new || self.changes.max_retries == Some(None);
-        if is_relevant
-            && self.changes.history_s.is_some()
-            && self.changes.failed_history_s.is_none()
-        {
-            let name = "failed_history_s";
-            compare(name, &before[name], &json!(queue.impact.settings)[name]);
-        }
-        if self.changes.sqs.is_some() && before[SQS].is_null() {
-            changes.insert(0, "for SQS clients".to_owned());
-        }
-        match (is_new, changes.is_empty()) {
-            (true, true) => "created".to_owned(),
-            (true, false) => format!("created: {}", changes.join(", ")),
-            (false, true) => "unchanged".to_owned(),
-            (false, false) => format!("changed: {}", changes.join(", ")),
         }
     }
 
@@ -397,7 +401,7 @@ impl<'a> Plan<'a> {
                 created => return created,
             }
         }
-        self.client.change_queue(&queue.name, self.changes.clone())
+        self.client.change_queue(&queue.name, queue.changes.clone())
     }
 
     /// Builds the error for a write that failed after the checks passed. It first tries to delete a

@@ -3,7 +3,7 @@
 use clap::{Args, ValueEnum};
 use trellis_api::from_body::{BodyDedup, BodyDedupMode, BodySample, FromBody};
 
-use crate::units::seconds;
+use crate::units::{Limit, seconds};
 
 /// The value that removes a part of the setting. It cannot be a JSON Pointer.
 const NONE: &str = "none";
@@ -23,12 +23,14 @@ pub(super) struct FromBodyArgs {
     /// combine values. `none` stops that.
     #[arg(long, value_name = "POINTER")]
     dedup_from: Vec<String>,
-    /// Which of two messages with that ID is kept until it is delivered. Default: latest.
+    /// Which of two messages with that ID is kept until it is delivered. Default: the queue's
+    /// current mode, or latest.
     #[arg(long, value_enum, value_name = "MODE", requires = "dedup_from")]
     dedup_mode: Option<Mode>,
     /// Debounce: each duplicate restarts the delay, up to this long after the first message.
-    #[arg(long, value_name = "TIME", value_parser = seconds, requires = "dedup_from")]
-    dedup_max_wait: Option<u32>,
+    /// `none` stops that.
+    #[arg(long, value_name = "TIME", value_parser = max_wait, requires = "dedup_from")]
+    dedup_max_wait: Option<Limit<u32>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -48,20 +50,21 @@ fn label(text: &str) -> Result<(String, String), &'static str> {
     Ok((name.to_owned(), pointer.to_owned()))
 }
 
+fn max_wait(text: &str) -> Result<Limit<u32>, String> {
+    if text == NONE {
+        return Ok(None);
+    }
+    seconds(text).map(Some)
+}
+
 impl FromBodyArgs {
-    /// Returns `None` if no flag is given.
-    pub(super) fn change(&self) -> Option<FromBody> {
+    /// Returns the change for a queue whose setting is `current`, or `None` if no flag is given.
+    pub(super) fn change(&self, current: Option<&FromBody>) -> Option<FromBody> {
         let part = |pointers: &[String]| {
             (!pointers.is_empty()).then(|| (pointers != [NONE]).then(|| pointers.to_vec()))
         };
-        let dedup = |id| BodyDedup {
-            id,
-            mode: match self.dedup_mode {
-                Some(Mode::UntilStarted) => BodyDedupMode::UntilStarted,
-                Some(Mode::Latest) | None => BodyDedupMode::Latest,
-            },
-            max_wait_s: self.dedup_max_wait,
-        };
+        let current_dedup = current.and_then(|current| current.dedup.as_ref()?.as_ref());
+        let dedup = |id| self.dedup(id, current_dedup);
         let change = FromBody {
             key: part(&self.key_from),
             labels: match self.label_from.as_slice() {
@@ -72,6 +75,26 @@ impl FromBodyArgs {
             dedup: part(&self.dedup_from).map(|id| id.map(dedup)),
         };
         (change != FromBody::default()).then_some(change)
+    }
+
+    /// The API replaces the deduplication rule as a whole, so this repeats the omitted parts of the
+    /// `current` one. A maximum wait exists only in the mode `latest`.
+    fn dedup(&self, id: Vec<String>, current: Option<&BodyDedup>) -> BodyDedup {
+        let mode = match self.dedup_mode {
+            Some(Mode::UntilStarted) => BodyDedupMode::UntilStarted,
+            Some(Mode::Latest) => BodyDedupMode::Latest,
+            None => current.map(|current| current.mode).unwrap_or_default(),
+        };
+        let max_wait_s = match (self.dedup_max_wait, mode) {
+            (Some(given), _) => given,
+            (None, BodyDedupMode::Latest) => current.and_then(|current| current.max_wait_s),
+            (None, BodyDedupMode::UntilStarted) => None,
+        };
+        BodyDedup {
+            id,
+            mode,
+            max_wait_s,
+        }
     }
 }
 

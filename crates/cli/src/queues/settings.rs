@@ -173,6 +173,20 @@ impl SettingsArgs {
         parse_body(&Value::from(settings).to_string())
     }
 
+    /// Adapts the result of [`Self::changes`] to a queue that has the settings `current`.
+    pub(super) fn changes_from(
+        &self,
+        changes: &ChangedSettings,
+        current: Option<&Settings>,
+    ) -> ChangedSettings {
+        let from_body = current.and_then(|current| current.from_body.as_ref());
+        let mut changes = changes.clone();
+        if let Some(change) = self.from_body.change(from_body) {
+            changes.from_body = Some(Some(change));
+        }
+        changes
+    }
+
     /// The settings that the flags specify, apart from `--sqs-attribute`.
     fn native_changes(&self) -> Result<ChangedSettings, ClientError> {
         let Self {
@@ -231,7 +245,7 @@ impl SettingsArgs {
             concurrency: narrow_to_u32("concurrency", concurrency)?,
             rate,
             per_key: (per_key != ChangedPerKey::default()).then_some(per_key),
-            from_body: from_body.change().map(Some),
+            from_body: from_body.change(None).map(Some),
             closed,
             history_s: history,
             history_bytes: history_bytes.map(Some),
