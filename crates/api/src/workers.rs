@@ -10,6 +10,10 @@ use crate::fields::present;
 
 /// The header with which a worker names itself.
 pub const WORKER_NAME: HeaderName = HeaderName::from_static("trellis-worker");
+/// The most workers in one list.
+pub const LISTED_WORKERS_MAX: usize = 1_000;
+/// The most messages, and the most queues, that are listed for one worker.
+pub const LISTED_PER_WORKER_MAX: usize = 20;
 
 /// Identifies a worker. Connections with the same values in all fields count as one worker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]

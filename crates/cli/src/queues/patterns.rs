@@ -220,8 +220,21 @@ pub(super) fn print_each<T: DeserializeOwned + Send>(
     format: impl Fn(&TubeName, T) -> Option<String>,
     nothing: &str,
 ) -> Result<(), Failure> {
-    let (mut text, mut all) = (String::new(), BTreeMap::new());
     let queues = queues_in_scope(client, pattern, scope)?;
+    print_listed(client, pattern, queues, common, read, format, nothing)
+}
+
+/// Like [`print_each`], for a caller that has already listed the `queues` that match.
+pub(super) fn print_listed<T: DeserializeOwned + Send>(
+    client: &Client,
+    pattern: &str,
+    queues: Vec<TubeName>,
+    common: &CommonArgs,
+    read: impl Fn(&TubeName) -> Result<Response<T>, ClientError> + Sync,
+    format: impl Fn(&TubeName, T) -> Option<String>,
+    nothing: &str,
+) -> Result<(), Failure> {
+    let (mut text, mut all) = (String::new(), BTreeMap::new());
     let responses = read_concurrently(&queues, |queue| unless_gone(read(queue), queue, pattern))?;
     for (queue, response) in queues.into_iter().zip(responses) {
         let Some(response) = response else {

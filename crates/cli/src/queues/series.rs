@@ -1,6 +1,6 @@
 //! The command `trellis queues stats --range`.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use trellis_api::{
     Operation as _,
@@ -9,8 +9,13 @@ use trellis_api::{
 };
 use trellis_types::{QueuePattern, TubeName};
 
-use super::patterns::{Scope, all_queues, print_each};
-use crate::{args::CommonArgs, client::Client, exit::Failure, output::table::align_columns};
+use super::patterns::{all_queues, print_listed};
+use crate::{
+    args::CommonArgs,
+    client::{Client, queue_name},
+    exit::Failure,
+    output::table::align_columns,
+};
 
 /// The number of numeric columns. The last column holds a maximum, and the others hold sums.
 const COUNTS: usize = 9;
@@ -19,21 +24,21 @@ const PLAIN_COLUMNS: [usize; 3] = [1, 3, 9];
 
 pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
-    let plain_tubes = find_plain_tubes(&client, queue)?;
+    let plain_by_name = list_matches(&client, queue)?;
     let read = |queue: &TubeName| {
         client.call(
             &ShowHistory::request(queue.clone(), ()).with_query(SeriesQuery { range: Some(range) }),
         )
     };
     let format = |queue: &TubeName, series| {
-        let is_plain = plain_tubes.contains(queue.as_str());
+        let is_plain = plain_by_name[queue];
         let note = "a plain tube counts only sent, done and ready; see `trellis tubes convert`\n";
         Some(format_series(series, is_plain) + if is_plain { note } else { "" })
     };
-    print_each(
+    print_listed(
         &client,
         queue,
-        Scope::All,
+        plain_by_name.keys().cloned().collect(),
         common,
         read,
         format,
@@ -41,14 +46,16 @@ pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(),
     )
 }
 
-fn find_plain_tubes(client: &Client, pattern: &str) -> Result<BTreeSet<String>, Failure> {
+/// Returns the names that match `pattern`, each with whether it is a plain tube.
+fn list_matches(client: &Client, pattern: &str) -> Result<BTreeMap<TubeName, bool>, Failure> {
     let QueuePattern::Prefix(prefix) = QueuePattern::new(pattern) else {
-        let tube = client.queue(pattern)?.filter(|queue| !queue.managed);
-        return Ok(tube.into_iter().map(|tube| tube.name).collect());
+        let is_plain = client.queue(pattern)?.is_some_and(|queue| !queue.managed);
+        return Ok(BTreeMap::from([(queue_name(pattern)?, is_plain)]));
     };
-    let queues = all_queues(client, prefix)?.into_iter();
-    let tubes = queues.filter(|queue| !queue.managed);
-    Ok(tubes.map(|tube| tube.name).collect())
+    all_queues(client, prefix)?
+        .iter()
+        .map(|queue| Ok((queue_name(&queue.name)?, !queue.managed)))
+        .collect()
 }
 
 /// Formats the series as a table. Steps without events are omitted, because a week has 168 steps.

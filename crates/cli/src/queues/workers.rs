@@ -6,7 +6,10 @@ use serde_json::json;
 use trellis_api::{
     Operation as _,
     routes::ListWorkers,
-    workers::{ActiveWorker, Protocol, Worker, WorkerQuery, Workers},
+    workers::{
+        ActiveWorker, LISTED_PER_WORKER_MAX, LISTED_WORKERS_MAX, Protocol, Worker, WorkerQuery,
+        Workers,
+    },
 };
 use trellis_types::{QueuePattern, TubeName};
 
@@ -20,9 +23,6 @@ use crate::{
 
 /// The maximum number of message IDs in a worker's row.
 const MESSAGES_SHOWN: usize = 3;
-/// The most workers that the API lists, and the most queues that it names for each.
-const LISTED_WORKERS_MAX: usize = 1_000;
-const LISTED_QUEUES_MAX: usize = 20;
 
 pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Result<(), Failure> {
     let limit = Some(limit as usize);
@@ -69,7 +69,7 @@ fn find_served_queues(client: &Client) -> Result<Option<BTreeSet<String>>, Failu
     };
     let request = ListWorkers::request((), ()).with_query(query);
     let Workers { workers, more, .. } = client.call(&request)?.parse()?;
-    let may_have_others = |worker: &ActiveWorker| worker.queues.len() >= LISTED_QUEUES_MAX;
+    let may_have_others = |worker: &ActiveWorker| worker.queues.len() >= LISTED_PER_WORKER_MAX;
     if more || workers.iter().any(may_have_others) {
         return Ok(None);
     }

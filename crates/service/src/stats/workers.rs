@@ -12,7 +12,9 @@ use trellis_api::{
     permissions::Permission,
     routes,
     tokens::Access,
-    workers::{ActiveWorker, HeldMessage, Worker, Workers},
+    workers::{
+        ActiveWorker, HeldMessage, LISTED_PER_WORKER_MAX, LISTED_WORKERS_MAX, Worker, Workers,
+    },
 };
 use trellis_queue::{Protocol, WorkerInfo};
 use trellis_types::{JobId, SessionId, Timestamp, TubeName};
@@ -21,10 +23,6 @@ use super::in_flight::{EXAMINED_MAX, EXAMINED_PER_READ};
 use crate::{calendar::Calendar, context::Context, routing::fan_out::GROUP_TIMEOUT};
 
 const LIMIT_DEFAULT: usize = 100;
-const LIMIT_MAX: usize = 1_000;
-
-/// The most messages, and the most queues, that are listed for one worker.
-const LISTED_MAX: usize = 20;
 
 #[derive(Default)]
 struct WorkerActivity {
@@ -38,7 +36,7 @@ struct WorkerActivity {
 impl WorkerActivity {
     fn add_queue(&mut self, queue: TubeName) {
         self.queues.insert(queue);
-        if self.queues.len() > LISTED_MAX {
+        if self.queues.len() > LISTED_PER_WORKER_MAX {
             self.queues.pop_last();
         }
     }
@@ -49,7 +47,11 @@ pub(crate) async fn list(
     request: Request<routes::ListWorkers>,
 ) -> Result<Workers, Problem> {
     let query = request.query;
-    let limit = check_range("limit", query.limit.unwrap_or(LIMIT_DEFAULT), 1..=LIMIT_MAX)?;
+    let limit = check_range(
+        "limit",
+        query.limit.unwrap_or(LIMIT_DEFAULT),
+        1..=LISTED_WORKERS_MAX,
+    )?;
     let queue = query.queue.map(|queue| parse_queue("queue", &queue));
     let queue = queue.transpose()?;
     if let Some(queue) = &queue {
@@ -91,12 +93,12 @@ fn merge(existing: &mut ActiveWorker, other: ActiveWorker) {
     existing.queues.extend(other.queues);
     existing.queues.sort();
     existing.queues.dedup();
-    existing.queues.truncate(LISTED_MAX);
+    existing.queues.truncate(LISTED_PER_WORKER_MAX);
     existing.messages.extend(other.messages);
     existing
         .messages
         .sort_by_key(|message| Reverse(message.running_ms));
-    existing.messages.truncate(LISTED_MAX);
+    existing.messages.truncate(LISTED_PER_WORKER_MAX);
 }
 
 async fn list_local(
@@ -114,8 +116,14 @@ async fn list_local(
     let (mut next_job, mut next_session) = (Some(JobId(0)), Some(SessionId::default()));
     let mut now = Timestamp::default();
     for _ in 0..EXAMINED_MAX / EXAMINED_PER_READ {
+        let name = only_queue.clone();
         let read = cx.local.read_page(move |replica| {
             let machine = replica.machine;
+            // Reservations and sessions have no index by queue, so an idle queue skips their scans.
+            if let Some(tube) = name.and_then(|name| machine.tube(&name, replica.now)) {
+                next_job.take_if(|_| tube.reserved == 0);
+                next_session.take_if(|_| tube.waiting == 0);
+            }
             let mut reserved = next_job
                 .into_iter()
                 .flat_map(|from| machine.reserved_jobs(from));
@@ -154,7 +162,7 @@ async fn list_local(
             activity.in_flight += 1;
             activity.add_queue(reservation.2.clone());
             activity.longest_running.insert(reservation);
-            if activity.longest_running.len() > LISTED_MAX {
+            if activity.longest_running.len() > LISTED_PER_WORKER_MAX {
                 activity.longest_running.pop_last();
             }
         }
