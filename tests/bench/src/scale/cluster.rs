@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 
 use crate::measurement::{RunResult, cpu_seconds, rss_bytes};
 use crate::plan::{Load, Mix, Plan};
 use crate::servers::{ADMIN_PORT_OFFSET, Cgroup, Launcher, Server, api_address, find_leader};
-use crate::thread_usage::ThreadUsage;
 use crate::{drive, servers};
 
 /// A local cluster that can be stopped and restarted with the same data and ports.
@@ -171,9 +172,14 @@ impl Cluster {
         self.pids().into_iter().map(read).collect()
     }
 
-    /// Reads the CPU time of all nodes, more precisely than [`Self::cpu_seconds`].
-    pub(super) fn thread_usage(&self) -> anyhow::Result<ThreadUsage> {
-        ThreadUsage::read(&self.pids()).context("can't read the nodes' threads from /proc")
+    /// Returns the CPU time of all nodes, more precisely than [`Self::cpu_seconds`]. It includes
+    /// threads that have exited, such as that of a backup.
+    pub(super) fn cpu_time(&self) -> anyhow::Result<Duration> {
+        let read = |pid: u32| {
+            let clock = clock_getcpuclockid(Pid::from_raw(pid.cast_signed()))?;
+            Ok(Duration::from(clock.now()?))
+        };
+        self.pids().into_iter().map(read).sum()
     }
 
     /// Returns the bytes that each node has written to storage since it started.

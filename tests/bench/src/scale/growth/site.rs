@@ -59,9 +59,9 @@ impl Site {
     /// Waits for the background work of earlier entries, which would count toward the next one.
     pub(super) fn wait_until_quiet(&self) -> anyhow::Result<()> {
         wait_until("the nodes become quiet", TIMEOUT, || {
-            let before = self.cluster.thread_usage()?;
+            let before = self.cluster.cpu_time()?;
             std::thread::sleep(QUIET_WINDOW);
-            let used = Duration::from_nanos(self.cluster.thread_usage()?.since(&before).cpu_nanos);
+            let used = self.cluster.cpu_time()? - before;
             Ok(if used < QUIET_CPU {
                 Ok(())
             } else {
@@ -79,16 +79,16 @@ impl Site {
         round: usize,
     ) -> anyhow::Result<(f64, anyhow::Result<()>)> {
         let line = self.fill_in(entry, round)?;
-        let nodes_before = self.cluster.thread_usage()?;
+        let nodes_before = self.cluster.cpu_time()?;
         let cli_before = children_cpu_micros()?;
         let start = Instant::now();
         let mut result = self.run(&line, start + TIMEOUT);
-        let nodes = self.cluster.thread_usage()?.since(&nodes_before);
+        let nodes = self.cluster.cpu_time()? - nodes_before;
         let cli = children_cpu_micros()? - cli_before;
         if start.elapsed() >= TIMEOUT {
             result = Err(anyhow::anyhow!("unfinished after {TIMEOUT:?}"));
         }
-        Ok((nodes.cpu_nanos as f64 / 1e3 + cli, result))
+        Ok((nodes.as_secs_f64() * 1e6 + cli, result))
     }
 
     /// Replaces the placeholders of an entry, and creates the objects that they need.
