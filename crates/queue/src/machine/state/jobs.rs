@@ -214,14 +214,33 @@ impl Reservation {
 /// fills completely.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Jobs {
-    /// Each page is non-empty and sorted by ID.
-    pages: BTreeMap<u64, Vec<Job>>,
+    /// Each page is non-empty.
+    pages: BTreeMap<u64, Page>,
     len: u64,
 }
 
 /// A page covers 2^`PAGE_BITS` IDs. Larger pages make removals slower, and smaller ones make the
 /// map larger.
 const PAGE_BITS: u32 = 5;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Page {
+    /// Has the [`bit_of`] each job. A search of `jobs` would miss the CPU cache at every step.
+    present: u32,
+    /// Sorted by ID.
+    jobs: Vec<Job>,
+}
+
+impl Page {
+    /// Returns the index that a job has, or would get: the number of jobs with a lower ID.
+    fn rank(&self, id: JobId) -> usize {
+        (self.present & bit_of(id).wrapping_sub(1)).count_ones() as usize
+    }
+
+    fn position(&self, id: JobId) -> Option<usize> {
+        (self.present & bit_of(id) != 0).then(|| self.rank(id))
+    }
+}
 
 impl Jobs {
     pub(crate) fn len(&self) -> u64 {
@@ -230,51 +249,50 @@ impl Jobs {
 
     pub(crate) fn get(&self, id: JobId) -> Option<&Job> {
         let page = self.pages.get(&page_of(id))?;
-        let index = position(page, id)?;
-        page.get(index)
+        page.jobs.get(page.position(id)?)
     }
 
     /// Returns the jobs with a higher ID than `id`, in order.
     pub(crate) fn after(&self, id: JobId) -> impl Iterator<Item = &Job> {
-        let jobs = self.pages.range(page_of(id)..).flat_map(|(_, page)| page);
+        let pages = self.pages.range(page_of(id)..);
+        let jobs = pages.flat_map(|(_, page)| &page.jobs);
         jobs.skip_while(move |job| job.id <= id)
     }
 
     pub(crate) fn get_mut(&mut self, id: JobId) -> Option<&mut Job> {
         let page = self.pages.get_mut(&page_of(id))?;
-        let index = position(page, id)?;
-        page.get_mut(index)
+        let index = page.position(id)?;
+        page.jobs.get_mut(index)
     }
 
     /// Adds a job. Returns `false` and changes nothing if its ID is taken.
     pub(crate) fn insert(&mut self, job: Job) -> bool {
         let page = self.pages.entry(page_of(job.id)).or_default();
-        match page.binary_search_by_key(&job.id, |other| other.id) {
-            Ok(_) => false,
-            Err(index) => {
-                page.insert(index, job);
-                self.len = self.len.saturating_add(1);
-                true
-            }
+        if page.position(job.id).is_some() {
+            return false;
         }
+        page.present |= bit_of(job.id);
+        page.jobs.insert(page.rank(job.id), job);
+        self.len = self.len.saturating_add(1);
+        true
     }
 
     pub(crate) fn remove(&mut self, id: JobId) -> Option<Job> {
         let page = self.pages.get_mut(&page_of(id))?;
-        let index = position(page, id)?;
-        let job = page.remove(index);
+        let job = page.jobs.remove(page.position(id)?);
+        page.present &= !bit_of(id);
         reduce(&mut self.len, 1);
-        if page.is_empty() {
+        if page.jobs.is_empty() {
             self.pages.remove(&page_of(id));
-        } else if page.len() <= page.capacity() / 4 {
+        } else if page.jobs.len() <= page.jobs.capacity() / 4 {
             // A few long-lived jobs must not keep the memory of a whole page allocated.
-            page.shrink_to_fit();
+            page.jobs.shrink_to_fit();
         }
         Some(job)
     }
 
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Job> {
-        self.pages.values().flatten()
+        self.pages.values().flat_map(|page| &page.jobs)
     }
 }
 
@@ -282,23 +300,9 @@ fn page_of(id: JobId) -> u64 {
     id.0 >> PAGE_BITS
 }
 
-/// Returns a job's index in its page.
-///
-/// Usually the page has no gaps before the job, or none after it. The index then follows from the
-/// ID, which avoids a binary search.
-fn position(page: &[Job], id: JobId) -> Option<usize> {
-    let is_match = |index: &usize| page.get(*index).is_some_and(|job| job.id == id);
-    let slot = usize::try_from(id.0 % (1 << PAGE_BITS)).ok()?;
-    Some(slot)
-        .filter(is_match)
-        .or_else(|| {
-            let distance_to_last = page.last()?.id.0.checked_sub(id.0)?;
-            let distance_to_last = usize::try_from(distance_to_last).ok()?;
-            page.len()
-                .checked_sub(distance_to_last.saturating_add(1))
-                .filter(is_match)
-        })
-        .or_else(|| page.binary_search_by_key(&id, |job| job.id).ok())
+/// Returns the bit that stands for a job within its page.
+fn bit_of(id: JobId) -> u32 {
+    1 << (id.0 % (1 << PAGE_BITS))
 }
 
 #[cfg(test)]
@@ -391,6 +395,6 @@ mod tests {
         for id in 1..32 {
             jobs.remove(JobId(id));
         }
-        assert!(jobs.pages.values().map(Vec::capacity).sum::<usize>() < 4);
+        assert!(jobs.pages[&0].jobs.capacity() < 4);
     }
 }
