@@ -175,6 +175,11 @@ impl Filter {
         self.name.is_some() || self.text.is_some()
     }
 
+    /// Whether a condition concerns the message's error.
+    pub fn needs_error(&self) -> bool {
+        self.error.is_some() || self.cause.is_some()
+    }
+
     /// Whether a body meets the conditions on it.
     pub fn matches_body(&self, body: &[u8]) -> bool {
         let has_text =

@@ -53,7 +53,7 @@ pub use row::{
     BlockedReserveRow, IncarnationRow, JobRow, JobState, MetaRow, RetentionPause, Row, TubeRow,
 };
 pub use view::{
-    IncarnationView, JobView, MessageCursor, MessageViewPage, MisplacedTube, ServerView, TubeUsage,
-    TubeView,
+    IncarnationView, JobView, KeyFilter, MessageCursor, MessageViewPage, MisplacedTube, ServerView,
+    TubeUsage, TubeView,
 };
 pub use worker::{Protocol, WorkerInfo, WorkerRow};

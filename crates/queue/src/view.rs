@@ -134,8 +134,22 @@ pub struct MessageCursor {
     pub job: u64,
 }
 
+/// Selects the messages of a listing by their key. The listing does not examine the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyFilter<'a> {
+    Any,
+    Unkeyed,
+    Only(&'a str),
+}
+
+impl<'a> From<Option<&'a str>> for KeyFilter<'a> {
+    fn from(key: Option<&'a str>) -> Self {
+        key.map_or(Self::Any, Self::Only)
+    }
+}
+
 /// One page of a listing of messages.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MessageViewPage {
     pub messages: Vec<MessageView>,
     /// The position of the first entry that was not examined, or `None` at the end of the listing.

@@ -13,7 +13,7 @@ use trellis_api::{
     search::PAGE_SIZE_MAX,
 };
 use trellis_node::{IndexTerm, MessageHistory, PinnedBody, RecordId, StoredRecord};
-use trellis_queue::managed::{HistorySegment, MessageView};
+use trellis_queue::managed::{HistoryRecord, HistorySegment, MessageView};
 use trellis_types::{JobId, Timestamp, TubeName};
 
 use super::{
@@ -229,6 +229,13 @@ impl Search {
             && self.query.list.filter.matches(view, now)
     }
 
+    fn matches_record(&self, record: &HistoryRecord, now: Timestamp) -> bool {
+        record.exit.as_ref().is_some_and(|exit| {
+            let view = render::message_view(&self.queue, record, exit);
+            self.matches(&view, record.at, now)
+        })
+    }
+
     fn overlaps(&self, segment: &HistorySegment) -> bool {
         self.calendar.unix_ms(segment.last_at) >= self.period.start
             // A restore postpones the times of a segment with failed jobs, but not of its records.
@@ -320,7 +327,8 @@ impl Search {
                 let bounds = (limit - views.len(), EXAMINED_MAX - examined);
                 let start = std::mem::take(&mut position);
                 let found = within_read_limit(bounds, bytes_max, |bounds| {
-                    search_state(replica, queue, state, start, bounds, matches)
+                    let keys = self.query.list.filter.key.as_deref().into();
+                    search_state(replica, queue, state, keys, start, bounds, matches)
                 })?;
                 views.extend(found.messages);
                 examined += found.examined;
@@ -428,27 +436,23 @@ impl Search {
             return Ok(());
         }
         let is_body_missing = is_match.is_none() || uuids.is_none();
+        // A report changes only the error, so the other conditions can save its lookup.
+        let outcome = render::outcome(&exit.reason);
+        if self.query.outcome.is_some_and(|wanted| wanted != outcome)
+            || (!list.filter.needs_error() && !self.matches_record(&stored.record, now))
+        {
+            return Ok(());
+        }
         let mut resolution = None;
         if self.has_reports {
             page.bytes += SEEK_COST_BYTES;
             resolution = amend_from_history(&mut stored, reader, segments)?;
         }
         let record = &stored.record;
-        let Some(exit) = &record.exit else {
-            return Ok(());
-        };
-        let (outcome, has_error) = (
-            render::outcome(&exit.reason),
-            record.deleted_with_error().is_some(),
-        );
         if (self.query.only_failed && !record.is_failed_job())
             || (self.query.only_unresolved && resolution.is_some())
-            || (self.query.outcome).is_some_and(|wanted| wanted != outcome || has_error)
-            || !self.matches(
-                &render::message_view(&self.queue, record, exit),
-                record.at,
-                now,
-            )
+            || (self.query.outcome.is_some() && record.deleted_with_error().is_some())
+            || (list.filter.needs_error() && !self.matches_record(record, now))
         {
             return Ok(());
         }

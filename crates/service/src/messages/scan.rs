@@ -81,7 +81,8 @@ impl<'a> Scan<'a> {
                     && !is_left_to_source(replica, &queue, &filter, view)
             };
             let found = within_read_limit(bounds, bytes_max, |bounds| {
-                search(replica, &queue, state, position, bounds, matches)
+                let keys = filter.key.as_deref().into();
+                search(replica, &queue, state, keys, position, bounds, matches)
             })?;
             Some((
                 replica.with_bodies(found.messages),

@@ -4,7 +4,7 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 use trellis_api::{Problem, messages::MessageState, search::Filter};
-use trellis_queue::{MessageCursor, managed::MessageView};
+use trellis_queue::{KeyFilter, MessageCursor, managed::MessageView};
 use trellis_types::TubeName;
 
 use crate::local::StateView;
@@ -18,6 +18,16 @@ pub(crate) const EXAMINED_MAX: usize = 10_000;
 pub(crate) struct SearchPosition {
     in_dead_letter_queue: bool,
     cursor: Option<MessageCursor>,
+}
+
+impl SearchPosition {
+    /// Skips the rest of the queue's own dead messages.
+    pub(crate) fn in_dead_letter_queue(self) -> Self {
+        Self {
+            in_dead_letter_queue: true,
+            cursor: self.cursor.filter(|_| self.in_dead_letter_queue),
+        }
+    }
 }
 
 /// One page of results.
@@ -48,10 +58,14 @@ pub(crate) fn is_left_to_source(
 
 /// Finds up to `limit` matching messages in one state, examining at most `examined_max`. Returns
 /// `None` if the queue or tube does not exist.
+///
+/// `keys` only saves work. Just the ready messages have an index by key, so `matches` must check
+/// the key too.
 pub(crate) fn search(
     replica: &StateView<'_>,
     queue: &TubeName,
     state: MessageState,
+    keys: KeyFilter<'_>,
     position: SearchPosition,
     (limit, examined_max): (usize, usize),
     matches: impl Fn(&MessageView) -> bool,
@@ -63,9 +77,13 @@ pub(crate) fn search(
         examined: 0,
     };
     if !position.in_dead_letter_queue {
-        let phase = state.into();
-        let list =
-            machine.messages(queue, phase, position.cursor, limit, examined_max, &matches)?;
+        let from = position.cursor;
+        let list = match state {
+            MessageState::Ready => {
+                machine.ready_messages(queue, keys, from, (limit, examined_max), &matches)?
+            }
+            _ => machine.messages(queue, state.into(), from, limit, examined_max, &matches)?,
+        };
         found.messages = list.messages;
         found.examined = list.examined;
         let cursor = list.next;
@@ -77,7 +95,7 @@ pub(crate) fn search(
             return Some(found);
         }
     }
-    let cursor = position.cursor.filter(|_| position.in_dead_letter_queue);
+    let cursor = position.in_dead_letter_queue().cursor;
     let (limit, examined_max) = (limit - found.messages.len(), examined_max - found.examined);
     let matches = |view: &MessageView| matches(&replica.visibility.redact(view));
     if let Some(list) = machine.dead_letters(queue, cursor, limit, examined_max, matches) {
@@ -98,19 +116,16 @@ pub(crate) fn search(
 pub(crate) fn search_keyed(
     replica: &StateView<'_>,
     queue: &TubeName,
+    keys: KeyFilter<'_>,
     phase: Option<trellis_queue::managed::Phase>,
     position: SearchPosition,
-    (limit, examined_max): (usize, usize),
+    bounds: (usize, usize),
     matches: impl Fn(&MessageView) -> bool,
 ) -> Option<SearchPage> {
-    let list = replica.machine.keyed_messages(
-        queue,
-        phase,
-        position.cursor,
-        limit,
-        examined_max,
-        matches,
-    )?;
+    let list =
+        replica
+            .machine
+            .keyed_messages(queue, keys, phase, position.cursor, bounds, matches)?;
     let next = list.next.map(|cursor| SearchPosition {
         in_dead_letter_queue: false,
         cursor: Some(cursor),

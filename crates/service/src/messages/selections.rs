@@ -21,7 +21,10 @@ use trellis_api::{
     routes,
     search::Filter,
 };
-use trellis_queue::managed::{Cutoff, MessageView, Phase};
+use trellis_queue::{
+    KeyFilter, TubeView,
+    managed::{Cutoff, MessageView, Phase},
+};
 use trellis_types::{Timestamp, TubeName};
 
 use super::{
@@ -57,24 +60,31 @@ pub(crate) async fn select(
         let detail = "specify a `filter`, or \"all\": true";
         return Err(Problem::new(Code::SelectionNeeded, detail).with_field("filter"));
     }
-    let mut selection = Selection::new(cx.local, &queue, body.state, filter, false).await?;
+    let (mut selection, tube) = Selection::new(cx.local, &queue, body.state, filter, false).await?;
+    let known = selection.count_without_search(&tube);
     let start = Instant::now();
     let mut sample = Vec::new();
     let mut counting = selection.clone();
-    let mut is_complete = false;
-    let mut buried = 0;
+    let mut counted = MatchCounts::default();
+    let mut is_complete = known.is_some();
     while start.elapsed() < COUNT_TIMEOUT {
         let missing = SAMPLE_SIZE.saturating_sub(sample.len());
-        let page = counting.scan(cx.local, EXAMINED_MAX, missing, false);
-        let Some((found, counts)) = page.await? else {
+        let limit = match known {
+            Some(_) if missing == 0 => break,
+            Some(_) => missing,
+            None => EXAMINED_MAX,
+        };
+        let Some((found, counts)) = counting.scan(cx.local, limit, missing, false).await? else {
             is_complete = true;
             break;
         };
-        selection.count += counts.all as u64;
-        buried += counts.buried as u64;
+        counted.all += counts.all;
+        counted.buried += counts.buried;
         sample.extend(found);
     }
-    selection.is_counted = is_complete && selection.filters_errors();
+    let counts = known.unwrap_or(counted);
+    selection.count = counts.all as u64;
+    selection.is_counted = is_complete && selection.filter.needs_error();
     let result = cx.local.read_linearizable(move |replica| {
         // The sample comes from earlier reads, so some of its messages may be gone. Reading the
         // body of such a message would be mistaken for a damaged store and quarantine this node.
@@ -86,7 +96,7 @@ pub(crate) async fn select(
     Ok(bulk::Selection {
         selection: selection.to_token(),
         count: selection.count,
-        buried,
+        buried: counts.buried as u64,
         at_least: (!is_complete).then_some(true),
         sample: summarize(cx.local, sample, &Filter::default(), Encoding::Auto).await?,
         expires_at: cx.local.calendar(now)?.format(selection.expires_at()),
@@ -157,7 +167,7 @@ impl From<Option<SearchPosition>> for SearchProgress {
     }
 }
 
-/// The number of matches on one page of a search.
+/// The number of matches of a search, or on one of its pages.
 #[derive(Clone, Copy, Default)]
 struct MatchCounts {
     all: usize,
@@ -193,20 +203,21 @@ const STATES: [MessageState; 4] = [
 ];
 
 impl Selection {
+    /// Also returns the counters of the queue at the cutoff.
     async fn new(
         local: &LocalQueues,
         queue: &TubeName,
         state: Option<MessageState>,
         filter: Filter,
         died: bool,
-    ) -> Result<Self, Problem> {
+    ) -> Result<(Self, TubeView), Problem> {
         let name = queue.clone();
         let read = move |replica: &StateView<'_>| {
-            let exists = replica.machine.queue(&name, replica.now).is_some();
-            exists.then(|| (replica.machine.cutoff(), replica.now))
+            let tube = replica.machine.tube(&name, replica.now)?;
+            Some((tube, replica.machine.cutoff(), replica.now))
         };
-        let (cutoff, now) = local.read_queue(queue, read).await?;
-        Ok(Self {
+        let (tube, cutoff, now) = local.read_queue(queue, read).await?;
+        let selection = Self {
             queue: queue.clone(),
             state,
             filter,
@@ -223,12 +234,14 @@ impl Selection {
             delayed: SearchProgress::default(),
             deleting: None,
             is_counted: false,
-        })
+        };
+        Ok((selection, tube))
     }
 
     /// Selects all messages of a queue. The action determines whether those in flight are included.
     pub async fn of_all(local: &LocalQueues, queue: &TubeName) -> Result<Self, Problem> {
-        Self::new(local, queue, None, Filter::default(), false).await
+        let (selection, _) = Self::new(local, queue, None, Filter::default(), false).await?;
+        Ok(selection)
     }
 
     /// Selects the dead messages of a queue. With `include_foreign`, it selects dead letters in any
@@ -240,7 +253,9 @@ impl Selection {
         include_foreign: bool,
     ) -> Result<Self, Problem> {
         let state = (!include_foreign).then_some(MessageState::Dead);
-        Self::new(local, queue, state, Filter::default(), include_foreign).await
+        let filter = Filter::default();
+        let (selection, _) = Self::new(local, queue, state, filter, include_foreign).await?;
+        Ok(selection)
     }
 
     fn decode(token: &str) -> Option<Self> {
@@ -280,7 +295,7 @@ impl Selection {
     pub(crate) fn to_token(&self) -> String {
         let mut text = String::from(if self.filter.needs_body() {
             BODY_FILTER_PREFIX
-        } else if self.filters_errors() {
+        } else if self.filter.needs_error() {
             ERROR_FILTER_PREFIX
         } else {
             ""
@@ -289,8 +304,23 @@ impl Selection {
         text
     }
 
-    fn filters_errors(&self) -> bool {
-        self.filter.error.is_some() || self.filter.cause.is_some()
+    /// Returns the counts of a new selection if the counters of its `tube` show them. Those do not
+    /// include the dead letters in other queues.
+    fn count_without_search(&self, tube: &TubeView) -> Option<MatchCounts> {
+        if self.filter != Filter::default() {
+            return None;
+        }
+        let (all, buried) = match self.state {
+            None => (tube.ready + tube.delayed + tube.buried, tube.buried),
+            Some(MessageState::Ready) => (tube.ready, 0),
+            Some(MessageState::Delayed) => (tube.delayed, 0),
+            Some(MessageState::InFlight) => (tube.reserved, 0),
+            Some(MessageState::Dead) => return None,
+        };
+        Some(MatchCounts {
+            all: all as usize,
+            buried: buried as usize,
+        })
     }
 
     /// Whether the action has changed a message, or more than `count` are known to be selected.
@@ -455,6 +485,7 @@ impl Selection {
                 replica,
                 &self.queue,
                 states[state],
+                KeyFilter::Any,
                 position,
                 bounds,
                 is_excluded,
@@ -522,20 +553,29 @@ impl Selection {
                     && count.replace(count.get().with(view, queue)).all < candidates_max
             };
             let includes_in_flight = in_flight || state == MessageState::InFlight;
+            let key = selection.filter.key.as_deref();
+            let search_rest = |position, bounds| {
+                let keys = KeyFilter::Unkeyed;
+                search(replica, queue, state, keys, position, bounds, |view| {
+                    (view.key.is_none() || view.queue != *queue) && wanted(view)
+                })
+            };
             let find = |bounds: (usize, usize)| match stage {
                 SearchStage::Keyed => search_keyed(
                     replica,
                     queue,
+                    key.into(),
                     selection.phase(),
                     position,
                     bounds,
                     |view| (includes_in_flight || view.phase != Phase::InFlight) && wanted(view),
                 ),
-                SearchStage::Delayed | SearchStage::State => {
-                    search(replica, queue, state, position, bounds, |view| {
-                        (view.key.is_none() || view.queue != *queue) && wanted(view)
-                    })
+                _ if key.is_none() => search_rest(position, bounds),
+                // The first stage has found all messages with the key, except in other queues.
+                _ if state == MessageState::Dead => {
+                    search_rest(position.in_dead_letter_queue(), bounds)
                 }
+                _ => None,
             };
             let found = if needs_body {
                 within_read_limit(bounds, READ_BYTES_MAX, find)
@@ -549,7 +589,7 @@ impl Selection {
             let bodies: Vec<_> = bodies.collect();
             (found, count.get(), bodies)
         });
-        // If the tube no longer exists, the search ends.
+        // Without a page, as when the tube no longer exists, the stage ends.
         let (found, count, bodies) = reading.await?;
         match (stage, found.as_ref().and_then(|found| found.next)) {
             (SearchStage::Keyed, next) => self.keyed = next.into(),

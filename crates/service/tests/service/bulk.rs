@@ -1,6 +1,6 @@
 //! Bulk actions on messages that change before or between the requests.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use trellis_api::{
     Operation,
     routes::{ActOnMessages, SelectMessages, SendMessages},
@@ -77,4 +77,88 @@ fn deleting_dead_letters_by_id_spares_one_that_was_retried() {
         let refusal = act(json!({"action": "retry", "all": true, "state": "dead"}));
         assert_eq!(refusal["field"], "state");
     }
+}
+
+/// Creates the queue `q`, in which the keys `a` and `b` and the messages without a key each have one
+/// message in flight, one dead, two delayed and three ready.
+fn fill_every_state(group: &Group, settings: &Value) {
+    group.create_queue("dead");
+    call(group, "PUT queues/q", settings);
+    for key in [json!({"key": "a"}), json!({"key": "b"}), json!({})] {
+        let send = |priority: u32, delay_s: u32| {
+            let mut message = key.clone();
+            message["body"] = json!(1);
+            message["priority"] = json!(priority);
+            message["delay_s"] = json!(delay_s);
+            call(group, "POST queues/q/messages", &message);
+        };
+        send(0, 0);
+        send(0, 0);
+        let pulled = call(
+            group,
+            "POST queues/q/pull",
+            &json!({"max": 2, "timeout_s": 600}),
+        );
+        let rejection = json!({"dead": [{"lease_id": pulled["messages"][0]["lease_id"]}]});
+        call(group, "POST queues/q/settle", &rejection);
+        for delay_s in [600, 600, 0, 0, 0] {
+            send(9, delay_s);
+        }
+    }
+}
+
+#[test]
+fn a_selection_has_the_same_counts_from_counters_an_index_and_a_search() {
+    for (settings, buried) in [(json!({}), 1), (json!({"dead_letter_queue": "dead"}), 0)] {
+        let group = Group::start();
+        fill_every_state(&group, &settings);
+        for (state, count, buried) in [
+            (json!({}), 5 + buried, buried),
+            (json!({"state": "ready"}), 3, 0),
+            (json!({"state": "delayed"}), 2, 0),
+            (json!({"state": "in_flight"}), 1, 0),
+            (json!({"state": "dead"}), 1, buried),
+        ] {
+            for (filter, keys) in [
+                (json!({}), 3),
+                (json!({"older_s": 0}), 3),
+                (json!({"key": "a"}), 1),
+                (json!({"key": "b"}), 1),
+                (json!({"key": "absent"}), 0),
+            ] {
+                let mut request = state.clone();
+                request["filter"] = filter;
+                request["all"] = json!(true);
+                let found = call(&group, "POST queues/q/selections", &request);
+                assert_eq!(found["count"], count * keys, "{request}: {found}");
+                assert_eq!(found["buried"], buried * keys, "{request}: {found}");
+                let sample = found["sample"].as_array().expect("a sample");
+                assert_eq!(sample.len(), 5.min(count * keys), "{request}: {found}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_messages_of_a_key_are_listed_and_deleted_without_the_others() {
+    let group = Group::start();
+    fill_every_state(&group, &json!({}));
+    let mut path = "GET queues/q/messages?key=a&limit=2".to_owned();
+    let first = call(&group, &path, &Value::Null);
+    path += &format!("&cursor={}", first["next"].as_str().expect("a cursor"));
+    let last = call(&group, &path, &Value::Null);
+    assert_eq!([&first["examined"], &last["examined"]], [2, 1]);
+    assert_eq!(last["messages"][0]["key"], "a");
+    assert_eq!(last["next"], Value::Null);
+
+    let selected = call(
+        &group,
+        "POST queues/q/selections",
+        &json!({"filter": {"key": "a"}}),
+    );
+    let action = json!({"action": "delete", "selection": selected["selection"]});
+    assert_eq!(call(&group, "POST queues/q/actions", &action)["done"], 6);
+    let queue = call(&group, "GET queues/q", &Value::Null);
+    let counts = ["ready", "delayed", "in_flight", "buried"].map(|state| &queue[state]);
+    assert_eq!(counts, [6, 4, 3, 2]);
 }

@@ -1,15 +1,15 @@
 //! Queries about single messages, and paged listings of messages and keys. Most also accept a plain
 //! tube, and present its jobs as messages.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use trellis_types::{JobId, Priority, SessionId, Timestamp, TubeName};
 
 use crate::{
-    MessageCursor, MessageViewPage, TubeId,
+    KeyFilter, MessageCursor, MessageViewPage, TubeId,
     machine::{
         Machine,
-        state::{PackedState, ReadyKey},
+        state::{ManagedQueue, PackedState, ReadyKey},
     },
     managed::{KeyBlocker, KeyView, MessageGroupId, MessageView, Phase},
 };
@@ -108,7 +108,9 @@ impl Machine {
         let tube = self.tubes.get(id)?;
         let from = cursor.unwrap_or_default();
         Some(match phase {
-            Phase::Ready => self.list_ready(id, from, limit, examine_max, filter),
+            Phase::Ready => {
+                self.ready_messages(name, KeyFilter::Any, cursor, (limit, examine_max), filter)?
+            }
             Phase::Delayed => {
                 let start = (Timestamp(from.primary), JobId(from.job));
                 let entries = tube.delayed.range(start..).map(|(until, job)| {
@@ -121,6 +123,7 @@ impl Machine {
                 });
                 self.collect_page(entries, limit, examine_max, filter)
             }
+            Phase::InFlight if tube.reserved == 0 => MessageViewPage::default(),
             Phase::InFlight => {
                 let mut foreign = 0_usize;
                 let reservations = self
@@ -160,10 +163,10 @@ impl Machine {
     pub fn keyed_messages(
         &self,
         name: &TubeName,
+        keys: KeyFilter<'_>,
         phase: Option<Phase>,
         cursor: Option<MessageCursor>,
-        limit: usize,
-        examine_max: usize,
+        (limit, examine_max): (usize, usize),
         filter: impl Fn(&MessageView) -> bool,
     ) -> Option<MessageViewPage> {
         let managed = self.managed(self.queue_named(name)?)?;
@@ -173,9 +176,12 @@ impl Machine {
             from.secondary,
             JobId(from.job),
         );
+        let groups = message_groups_of(managed, keys);
+        let start = start.max((groups.start, 0, JobId(0)));
         let entries = managed
             .arrival_order
             .starting_at(start, phase.is_none_or(|phase| phase == Phase::Ready))
+            .take_while(|(message_group, ..)| groups.contains(message_group))
             .map(|(message_group, order, job)| {
                 let cursor = MessageCursor {
                     message_group: message_group.0,
@@ -215,27 +221,23 @@ impl Machine {
             })
     }
 
-    /// Lists the ready messages without a key, and then those of each message group.
-    fn list_ready(
+    /// Lists the ready messages without a key, and then those of each message group. The limits
+    /// work as in [`Self::messages`].
+    pub fn ready_messages(
         &self,
-        tube: TubeId,
-        from: MessageCursor,
-        limit: usize,
-        examine_max: usize,
+        name: &TubeName,
+        keys: KeyFilter<'_>,
+        cursor: Option<MessageCursor>,
+        (limit, examine_max): (usize, usize),
         filter: impl Fn(&MessageView) -> bool,
-    ) -> MessageViewPage {
+    ) -> Option<MessageViewPage> {
+        let state = self.tube_by_name(name)?;
+        let from = cursor.unwrap_or_default();
         let ready_key_at = |priority: u64, order, job| ReadyKey {
             priority: Priority(u32::try_from(priority).unwrap_or(u32::MAX)),
             in_flight: 0,
             order,
             job: JobId(job),
-        };
-        let Some(state) = self.tubes.get(tube) else {
-            return MessageViewPage {
-                messages: Vec::new(),
-                next: None,
-                examined: 0,
-            };
         };
         let message_group = from.message_group;
         let start = ready_key_at(from.primary, from.secondary, from.job);
@@ -245,18 +247,20 @@ impl Machine {
             secondary: ready_key.order,
             job: ready_key.job.0,
         };
-        let unkeyed = (message_group == 0).then(|| state.ready.range(start..));
+        let has_unkeyed = message_group == 0 && !matches!(keys, KeyFilter::Only(_));
+        let unkeyed = has_unkeyed.then(|| state.ready.range(start..));
         let unkeyed = (unkeyed.into_iter().flatten())
             .map(|ready_key| (cursor_of(0, ready_key), Some(ready_key.job)));
         let keyed = state.managed.iter().flat_map(|managed| {
-            managed
-                .keyed_ready
-                .range((MessageGroupId(message_group), start)..)
+            let groups = message_groups_of(managed, keys);
+            let start = (MessageGroupId(message_group), start).max((groups.start, ReadyKey::FIRST));
+            let entries = managed.keyed_ready.range(start..);
+            entries.take_while(move |(message_group, _)| groups.contains(message_group))
         });
         let keyed = keyed.map(|(message_group, ready_key)| {
             (cursor_of(message_group.0, ready_key), Some(ready_key.job))
         });
-        self.collect_page(unkeyed.chain(keyed), limit, examine_max, filter)
+        Some(self.collect_page(unkeyed.chain(keyed), limit, examine_max, filter))
     }
 
     /// Builds a page from `entries`. An entry without a job ID is skipped, but counts toward
@@ -268,11 +272,7 @@ impl Machine {
         examine_max: usize,
         filter: impl Fn(&MessageView) -> bool,
     ) -> MessageViewPage {
-        let mut page = MessageViewPage {
-            messages: Vec::new(),
-            next: None,
-            examined: 0,
-        };
+        let mut page = MessageViewPage::default();
         for (cursor, job) in entries {
             if page.messages.len() >= limit || page.examined >= examine_max {
                 page.next = Some(cursor);
@@ -336,4 +336,17 @@ impl Machine {
             .chain(keyed.map(|(_, ready_key)| ready_key));
         all.filter_map(|ready_key| Some((ready_key.job, self.jobs.get(ready_key.job)?.reserves)))
     }
+}
+
+/// Returns the range of the message groups whose keys pass the filter.
+fn message_groups_of(queue: &ManagedQueue, keys: KeyFilter<'_>) -> Range<MessageGroupId> {
+    let ids = match keys {
+        KeyFilter::Any => 0..u64::MAX,
+        KeyFilter::Unkeyed => 0..0,
+        KeyFilter::Only(key) => match queue.message_group_ids.get(key) {
+            Some(id) => id.0..id.0.saturating_add(1),
+            None => 0..0,
+        },
+    };
+    MessageGroupId(ids.start)..MessageGroupId(ids.end)
 }

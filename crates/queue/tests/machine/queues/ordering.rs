@@ -1,6 +1,7 @@
 //! Tests that a key's messages stay in order when they are released, moved or redriven, and that
 //! messages without a key share one turn (ADR 0016).
 
+use trellis_queue::KeyFilter;
 use trellis_queue::managed::{
     DeadLetterReason, ExhaustedAction, ImportedDeadLetter, ImportedState, PerKeyPolicy,
 };
@@ -85,7 +86,7 @@ fn a_moved_message_keeps_its_backoff_and_blocks_its_key() {
     fixture.fail_lease(client, "a", lease);
     let listed = fixture
         .machine
-        .keyed_messages(&name("a"), None, None, 10, 10, |_| true)
+        .keyed_messages(&name("a"), KeyFilter::Any, None, None, (10, 10), |_| true)
         .unwrap();
     assert!(listed.messages.iter().map(|message| message.job).eq(jobs));
     fixture.apply_bulk(
