@@ -12,6 +12,7 @@ use std::{
 use serde_json::{Value, json};
 use trellis_testkit::{
     Release,
+    admin::http_request_with_headers,
     process::{Nodes, trellis_binary},
     user::{User, text, user_at},
     wait_until,
@@ -34,6 +35,24 @@ mod release_01071ffd {
     fn serves_every_route_after_only_group_1_is_upgraded() {
         check_upgrade_of(Release::V0_8, 1);
     }
+
+    /// That release applies the prefix itself, so it needs more than one page of names.
+    #[test]
+    fn lists_the_last_of_many_sqs_queues_in_an_upgraded_group() {
+        let mut groups = start_old_groups(Release::V0_8);
+        let apis = groups.each_ref().map(api_address);
+        upgrade(&mut groups[1]);
+        wait_for_links(apis);
+        for number in 0..=1_001 {
+            user_at(apis[1]).expect_ok("PUT", &format!("/queues/g1.{number:04}"), json!({}));
+        }
+        let target = [("X-Amz-Target", "AmazonSQS.ListQueues")];
+        let request = r#"{"QueueNamePrefix": "g1.1001"}"#;
+        let timeout = Duration::from_secs(30);
+        let response = http_request_with_headers(apis[0], "POST", "/", &target, request, timeout);
+        let list = response.expect("a response").body;
+        assert!(list.contains("/g1.1001"), "{list}");
+    }
 }
 
 fn check_upgrade_of(release: Release, upgraded: usize) {
@@ -46,10 +65,7 @@ fn check_upgrade_of(release: Release, upgraded: usize) {
         (send_and_pull(client, &queue), queue)
     });
 
-    let group = &mut groups[upgraded];
-    assert!(group.stop(0).success(), "{}", group.log(0));
-    group.launch(0).binary = trellis_binary().expect("the binary was built");
-    group.start_all();
+    upgrade(&mut groups[upgraded]);
     wait_for_links(apis);
 
     for (original, queue) in &originals {
@@ -58,6 +74,12 @@ fn check_upgrade_of(release: Release, upgraded: usize) {
         }
     }
     check_both_directions(apis, &routes);
+}
+
+fn upgrade(group: &mut Nodes) {
+    assert!(group.stop(0).success(), "{}", group.log(0));
+    group.launch(0).binary = trellis_binary().expect("the binary was built");
+    group.start_all();
 }
 
 fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>) {

@@ -61,11 +61,20 @@ pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List
             next_token: None,
         });
     }
-    let mut names = local_names(cx, prefix.clone(), &page).await?;
+    // A node of 0.8.0 forwards no parameters, and applies them to all names itself. Later ones
+    // always forward `MaxResults`. One more name than fits shows whether a page follows.
+    let count = match page.max {
+        None if cx.caller.is_forwarded() => usize::MAX,
+        _ => page.size() + 1,
+    };
+    let mut names = local_names(cx, prefix.clone(), page.after.clone(), count).await?;
     if cx.caller.is_forwarded() {
         return Ok(List::Names(names));
     }
-    let raw = cx.to_forwarded_read(&request);
+    let raw = cx.to_forwarded_read(&ListQueues {
+        max_results: request.max_results.or(Some(RESULTS_MAX.into())),
+        ..request
+    });
     let (lists, _permit) = query_other_lists::<Vec<String>>(cx.local, cx.caller, &raw).await?;
     for (group, found) in lists {
         // Fail if a group is missing, because a partial list would make tools believe that queues
@@ -95,11 +104,14 @@ pub(crate) async fn sources(cx: &Context<'_>, request: ListSources) -> Result<Li
     })
 }
 
-/// Returns this group's candidates for `page`, and one more that shows whether a page follows.
-async fn local_names(cx: &Context<'_>, prefix: String, page: &Page) -> Result<Vec<String>> {
+/// Returns the first `count` matches of this group that follow `after`.
+async fn local_names(
+    cx: &Context<'_>,
+    prefix: String,
+    after: Option<TubeName>,
+    count: usize,
+) -> Result<Vec<String>> {
     let caller = cx.caller.clone();
-    let after = page.after.clone();
-    let count = page.size() + 1;
     let names = cx.local.read_page(move |replica| {
         let after = after.as_ref().map_or("", TubeName::as_str);
         let queues = replica.machine.queues_by_name(&prefix, after);
