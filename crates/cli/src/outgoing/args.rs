@@ -158,8 +158,8 @@ pub struct CreateArgs {
     /// What to do about missed runs. Default: once.
     #[arg(long, value_enum)]
     pub missed: Option<Missed>,
-    /// Change an existing schedule with this name. It keeps its pause and the settings that you
-    /// omit.
+    /// Change an existing schedule with this name. Give its times and its target again. It keeps
+    /// its pause and the other settings that you omit.
     #[arg(long)]
     pub replace: bool,
     /// Show the next run times without saving the schedule.

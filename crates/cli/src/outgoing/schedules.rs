@@ -196,6 +196,8 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
     if let Some(current) = &current {
         schedule.zone = (schedule.zone).or_else(|| kept_zone(current, schedule.cron.as_deref()));
         schedule.priority = Some(current.priority);
+        // A node of 0.8.0 would resume the schedule.
+        schedule.paused = current.paused.then_some(true);
         if schedule.body.is_none() {
             schedule.body = Some(exact_body(current).map_err(invalid_response)?);
         }
