@@ -314,11 +314,9 @@ impl Run {
             return false;
         };
         let (from, to) = (op.invoked_at, op.completed_at);
-        // Only a node of the job's own group repeats it, or the proxy. A router does not.
+        // Only the suspension of a node in the job's own group revokes it.
         let node = self.node_in(&self.connections[&op.connection], job.group());
-        self.may_be_revoked(op)
-            && (self.may_be_suspended(node, job.group(), from, to)
-                || self.may_be_moving(op.connection, from, to))
+        self.may_be_revoked(op) && self.may_be_suspended(node, job.group(), from, to)
     }
 
     /// Returns until when an attempt of this reserve may take effect in another group, which owns

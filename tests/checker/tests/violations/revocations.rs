@@ -9,7 +9,10 @@ use trellis_types::JobId;
 
 use crate::fixture::*;
 
+// The numbers of faults in the fault report.
 const FREEZE: u32 = 7;
+const SIGTERM: u32 = 8;
+
 const RESERVE_JOB: Call = Call::ReserveJob { job: JobId(1) };
 
 /// Job 1 is put with `delay`. A `reserve-job` for it on n2 lasts from 600 ms to 4 s, while the node
@@ -76,6 +79,22 @@ fn a_delayed_or_buried_job_becomes_ready() {
     };
     buried("n2").assert_passes();
     assert!(!buried("n1").verdict().passed());
+}
+
+#[test]
+fn behind_the_proxy_a_drain_revokes_nothing() {
+    let delivered_early = |fault| {
+        let mut fixture = Fixture::new();
+        fixture
+            .proxied(2)
+            .fault_of(fault, &["n1"], 610, 3_900)
+            .op(3, 90, 100, put("a", 1, 60, 10), inserted(1))
+            .op(2, 600, 4_000, RESERVE_JOB, Reply::NotFound)
+            .op(3, 2_500, 2_510, reserve(0), reserved(1, "a"));
+        fixture
+    };
+    delivered_early(FREEZE).assert_passes();
+    delivered_early(SIGTERM).assert_violates(I9);
 }
 
 #[test]
