@@ -178,3 +178,17 @@ fn an_action_mentions_the_dead_letters_that_it_does_not_reach() {
     let report = shell.ok("queues redrive failed --yes --json").json();
     assert_eq!(reasons(&report), [("in_flight", 1)]);
 }
+
+#[test]
+fn the_dry_run_of_a_move_shows_a_job_behind_many_buried_ones() {
+    let shell = Shell::new();
+    shell.ok("queues create old --max-retries 0");
+    shell.ok("queues create new");
+    shell
+        .run("queues send old --lines --key k", numbers(6))
+        .expect_exit(0, "");
+    shell.fail_messages("old", 5);
+    shell
+        .ok("queues move old --to new --dry-run")
+        .expect_exit(0, "msg_6");
+}

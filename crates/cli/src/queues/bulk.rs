@@ -637,12 +637,19 @@ impl BulkAction<'_> {
             return Ok(());
         }
         if (count > 0 || is_partial || confirm.dry_run) && !confirmed(&description, confirm)? {
+            // The buried jobs stay where they are, but could make up the whole sample.
+            if buried > 0 {
+                selections.clear();
+                for state in [MessageState::Ready, MessageState::Delayed] {
+                    let in_state = NewSelection {
+                        state: Some(state),
+                        ..selection.clone()
+                    };
+                    selections.extend(self.select(&client, queue, &in_state)?);
+                }
+            }
             let sample = selections.into_iter().flat_map(|(_, found)| found.sample);
-            let is_included =
-                |message: &Message| buried == 0 || message.state != Some(MessageState::Dead);
-            print(&message_table(
-                &sample.filter(is_included).collect::<Vec<_>>(),
-            ));
+            print(&message_table(&sample.collect::<Vec<_>>()));
             return Ok(());
         }
         change_each(
