@@ -103,6 +103,19 @@ impl MessageHistory {
         self.scan_range(segment, index_term, (from, END), visit)
     }
 
+    /// Like [`Self::scan`] with an index term, but visits only the IDs and reads no record.
+    pub fn scan_index(
+        &self,
+        segment: u64,
+        index_term: IndexTerm,
+        from: RecordId,
+        visit: &mut dyn FnMut(RecordId) -> bool,
+    ) -> io::Result<()> {
+        self.scan_rows(segment, Some(index_term), (from, END), |id, _| {
+            Ok(visit(id))
+        })
+    }
+
     /// Visits the records of one message in a segment, newest first, until `visit` returns false.
     pub fn scan_message(
         &self,
@@ -122,12 +135,10 @@ impl MessageHistory {
         &self,
         segment: u64,
         index_term: Option<IndexTerm>,
-        (from, to): (RecordId, RecordId),
+        ids: (RecordId, RecordId),
         visit: &mut dyn FnMut(StoredRecord) -> bool,
     ) -> io::Result<()> {
-        let mut visit_row = |key: &[u8], value: &[u8]| {
-            (self.before_record)()?;
-            let id = RecordId::from_key(key).ok_or(io::ErrorKind::InvalidData)?;
+        self.scan_rows(segment, index_term, ids, |id, value| {
             let mut wants_more = true;
             if index_term.is_some() {
                 // The key of an index row identifies the record, which needs a second lookup.
@@ -156,6 +167,21 @@ impl MessageHistory {
                 });
             }
             Ok(wants_more)
+        })
+    }
+
+    /// Visits the ID and the value of each record or index entry, until `visit` returns false.
+    fn scan_rows(
+        &self,
+        segment: u64,
+        index_term: Option<IndexTerm>,
+        (from, to): (RecordId, RecordId),
+        mut visit: impl FnMut(RecordId, &[u8]) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        let mut visit_row = |key: &[u8], value: &[u8]| {
+            (self.before_record)()?;
+            let id = RecordId::from_key(key).ok_or(io::ErrorKind::InvalidData)?;
+            visit(id, value)
         };
         let mut result: io::Result<bool> = Ok(true);
         let keys = key(segment, index_term, from)..key(segment, index_term, to);

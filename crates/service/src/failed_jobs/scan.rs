@@ -18,7 +18,7 @@ use crate::{
         cache::{FailedJobList, FailureCounts, ListedFailure},
         identity,
         render::message_view,
-        report::{amend_from_history, amended_exit, checked_exit},
+        report::{Amender, amended_exit, checked_exit},
     },
     local::{LocalQueues, StateView},
     messages::scan::{READ_BYTES_MAX, SEEK_COST_BYTES},
@@ -208,8 +208,8 @@ impl QueueHistory<'_> {
             let first = summary.lowest_job.max(after.saturating_add(1));
             let mut candidates = AscendingIds::new(first..=summary.highest_job);
             let scan = |ids: RangeInclusive<u64>, visit: &mut dyn FnMut(JobId) -> bool| {
-                self.scan_candidates(segment, summary, ids, &mut |stored| {
-                    stored.sort_key() >= cursor.end || visit(stored.record.job)
+                self.scan_candidates(segment, summary, ids, &mut |id| {
+                    (segment, id.position) >= cursor.end || visit(id.job)
                 })
             };
             while let Some(id) = candidates.next(scan)? {
@@ -272,23 +272,22 @@ impl QueueHistory<'_> {
     /// of failed jobs. Returns false if it stopped early at [`READ_BYTES_MAX`].
     pub(crate) fn visit_counted(&self, visit: &mut dyn FnMut(FailedJob)) -> io::Result<bool> {
         let mut bytes = 0;
-        for &(number, segment) in self
-            .segments
-            .iter()
-            .rev()
-            .filter(|(_, segment)| segment.failed_jobs.is_some())
-        {
+        let mut amender = Amender::new(self.reader, &self.segments);
+        let segments = self.segments.iter().rev();
+        for &(number, _) in segments.filter(|(_, segment)| segment.unresolved() > 0) {
             let mut result = Ok(None);
-            self.scan_candidates(number, segment, 1..=u64::MAX, &mut |mut stored| {
-                bytes += SEEK_COST_BYTES + stored.kept_bytes();
-                result = amend_from_history(&mut stored, self.reader, &self.segments);
-                if let Ok(None) = result
-                    && let Some(job) = self.select(stored, &Conditions::default())
-                {
-                    visit(job);
-                }
-                result.is_ok() && bytes < READ_BYTES_MAX
-            })?;
+            let failed = Some(IndexTerm::FAILED);
+            self.reader
+                .scan(number, failed, RecordId::FIRST, &mut |mut stored| {
+                    bytes += SEEK_COST_BYTES + stored.kept_bytes();
+                    result = amender.amend(&mut stored);
+                    if let Ok(None) = result
+                        && let Some(job) = self.select(stored, &Conditions::default())
+                    {
+                        visit(job);
+                    }
+                    result.is_ok() && bytes < READ_BYTES_MAX
+                })?;
             result?;
             if bytes >= READ_BYTES_MAX {
                 return Ok(false);
@@ -311,23 +310,28 @@ impl QueueHistory<'_> {
         Ok(found.and_then(|(stored, resolution)| resolution.is_none().then_some(stored)))
     }
 
-    /// Visits the records in a history segment that may describe the deletion of an unresolved
-    /// failed job with one of these `ids`, highest first. The caller must check each one.
+    /// Visits the IDs of the records in a history segment that may describe the deletion of an
+    /// unresolved failed job with one of these `ids`, highest first. The caller must check each one.
     fn scan_candidates(
         &self,
         number: u64,
         segment: HistorySegment,
         ids: RangeInclusive<u64>,
-        visit: &mut dyn FnMut(StoredRecord) -> bool,
+        visit: &mut dyn FnMut(RecordId) -> bool,
     ) -> io::Result<()> {
-        if segment.failed_jobs == Some(0) {
-            return Ok(());
-        }
-        let term = segment.failed_jobs.map(|_| IndexTerm::FAILED);
         let from = RecordId::first_of(JobId(*ids.end()));
-        self.reader.scan(number, term, from, &mut |stored| {
-            ids.contains(&stored.record.job.0) && (!stored.is_final() || visit(stored))
-        })
+        match segment.failed_jobs {
+            Some(0) => Ok(()),
+            Some(_) => self
+                .reader
+                .scan_index(number, IndexTerm::FAILED, from, &mut |id| {
+                    ids.contains(&id.job.0) && visit(id)
+                }),
+            None => self.reader.scan(number, None, from, &mut |stored| {
+                let (job, position) = (stored.record.job, stored.position);
+                ids.contains(&job.0) && (!stored.is_final() || visit(RecordId { job, position }))
+            }),
+        }
     }
 
     fn select(

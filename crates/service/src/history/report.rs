@@ -1,14 +1,14 @@
 //! Failure reports (ADR 0040): accepting them, and joining them to the history records that they
 //! follow.
 
-use std::{cmp::Ordering, collections::BTreeSet, io};
+use std::{cmp::Ordering, collections::BTreeSet, io, ops::Range};
 
 use trellis_api::{
     Code, Problem, Request,
     fields::{LeaseId, check_range, message_id, parse_id},
     routes,
 };
-use trellis_node::{MessageHistory, StoredRecord};
+use trellis_node::{MessageHistory, RecordId, StoredRecord};
 use trellis_queue::managed::{
     Attempt, AttemptOutcome, CheckedExit, Disposition, FailureReport, FailureResolution,
     HistoryRecord, HistorySegment, RecordLocation, SettleCommand, SettleOutcome, Settlement,
@@ -275,27 +275,59 @@ impl Amendments {
     }
 }
 
-/// Updates `stored` with the latest failure report for its job that was recorded after it. Returns
-/// how the job's failure was resolved (for example, by a retry), if it was.
-pub(crate) fn amend_from_history(
-    stored: &mut StoredRecord,
-    reader: &MessageHistory,
-    segments: &[(u64, HistorySegment)],
-) -> io::Result<Option<FailureResolution>> {
-    let (job, position) = (stored.record.job, stored.sort_key());
-    let mut amendments = Amendments::default();
-    for (number, segment) in segments.iter().rev() {
-        if *number >= stored.segment && segment.covers(job) {
-            reader.scan_message(*number, job, &mut |later| {
-                let is_later = later.sort_key() > position;
-                if is_later {
-                    amendments.add(&later.record);
-                }
-                is_later
-            })?;
+/// Amends the records of a scan that proceeds in descending order of job ID.
+///
+/// One old job widens a segment's range of IDs, so each record could take a lookup in every later
+/// segment. But a lookup of job 900 that arrives at job 100 also answers those of 101 to 899.
+pub(crate) struct Amender<'a> {
+    reader: &'a MessageHistory,
+    segments: &'a [(u64, HistorySegment)],
+    /// For each of `segments`, a range of IDs of which it has no record.
+    gaps: Vec<Range<u64>>,
+}
+
+impl<'a> Amender<'a> {
+    pub(crate) fn new(reader: &'a MessageHistory, segments: &'a [(u64, HistorySegment)]) -> Self {
+        Self {
+            reader,
+            segments,
+            gaps: vec![0..0; segments.len()],
         }
     }
-    Ok(amendments.apply_to(&mut stored.record))
+
+    /// Updates `stored` with the latest failure report for its job that was recorded after it.
+    /// Returns how the job's failure was resolved (for example, by a retry), if it was.
+    pub(crate) fn amend(
+        &mut self,
+        stored: &mut StoredRecord,
+    ) -> io::Result<Option<FailureResolution>> {
+        let (job, position) = (stored.record.job, stored.sort_key());
+        let mut amendments = Amendments::default();
+        for ((number, segment), gap) in self.segments.iter().zip(&mut self.gaps).rev() {
+            if *number < stored.segment || !segment.covers(job) || gap.contains(&job.0) {
+                continue;
+            }
+            // The ID of the record at which the scan stops, or 0 at the end of the segment.
+            let mut reached = 0;
+            self.reader
+                .scan(*number, None, RecordId::first_of(job), &mut |later| {
+                    let is_amendment = later.record.job == job && later.sort_key() > position;
+                    if is_amendment {
+                        amendments.add(&later.record);
+                    } else {
+                        reached = later.record.job.0;
+                    }
+                    is_amendment
+                })?;
+            *gap = reached + 1..job.0;
+        }
+        Ok(amendments.apply_to(&mut stored.record))
+    }
+
+    /// Finds the record of a message's latest exit from the queue.
+    pub(super) fn last_exit(&self, job: JobId) -> io::Result<Option<StoredRecord>> {
+        scan_to_last_exit(self.reader, self.segments, job, &mut |_| {})
+    }
 }
 
 /// Returns the history record that was written when the job last left its queue, updated with any
@@ -331,16 +363,7 @@ pub(crate) fn checked_exit(
     }
 }
 
-/// Finds the record of a message's latest exit from the queue that these segments belong to.
-pub(super) fn last_exit(
-    reader: &MessageHistory,
-    segments: &[(u64, HistorySegment)],
-    job: JobId,
-) -> io::Result<Option<StoredRecord>> {
-    scan_to_last_exit(reader, segments, job, &mut |_| {})
-}
-
-/// Like [`last_exit`], but also visits the records after that exit, newest first.
+/// Finds the record of a message's latest exit, and visits the records after it, newest first.
 fn scan_to_last_exit(
     reader: &MessageHistory,
     segments: &[(u64, HistorySegment)],

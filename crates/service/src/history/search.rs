@@ -16,10 +16,7 @@ use trellis_node::{IndexTerm, MessageHistory, PinnedBody, RecordId, StoredRecord
 use trellis_queue::managed::{HistoryRecord, HistorySegment, MessageView};
 use trellis_types::{JobId, Timestamp, TubeName};
 
-use super::{
-    identity, render,
-    report::{amend_from_history, last_exit},
-};
+use super::{identity, render, report::Amender};
 use crate::{
     budget::Permit,
     calendar::Calendar,
@@ -368,6 +365,7 @@ impl Search {
         let label = filter.labels.first_key_value();
         let term = label.map(|(name, value)| IndexTerm::label(name, value));
         let term = term.or(filter.key.as_deref().map(IndexTerm::key));
+        let mut amender = Amender::new(reader, segments);
         page.next = None;
         if !self.query.ids.is_empty() {
             for &job in self.query.ids.range(..=start.1.job).rev() {
@@ -375,8 +373,8 @@ impl Search {
                     page.next = Some(SearchCursor::History(u64::MAX, RecordId::first_of(job)));
                     break;
                 }
-                if let Some(stored_exit) = last_exit(reader, segments, job)? {
-                    self.examine(page, reader, segments, stored_exit, now)?;
+                if let Some(stored_exit) = amender.last_exit(job)? {
+                    self.examine(page, &mut amender, stored_exit, now)?;
                 }
             }
             return Ok(());
@@ -405,7 +403,7 @@ impl Search {
                 }
                 // A record that is found through the index costs a seek.
                 page.bytes += term.map_or(0, |_| SEEK_COST_BYTES);
-                result = self.examine(page, reader, segments, stored, now);
+                result = self.examine(page, &mut amender, stored, now);
                 result.is_ok()
             })?;
             result?;
@@ -419,8 +417,7 @@ impl Search {
     fn examine(
         &self,
         page: &mut Page,
-        reader: &MessageHistory,
-        segments: &[(u64, HistorySegment)],
+        amender: &mut Amender<'_>,
         mut stored: StoredRecord,
         now: Timestamp,
     ) -> io::Result<()> {
@@ -446,7 +443,7 @@ impl Search {
         let mut resolution = None;
         if self.has_reports {
             page.bytes += SEEK_COST_BYTES;
-            resolution = amend_from_history(&mut stored, reader, segments)?;
+            resolution = amender.amend(&mut stored)?;
         }
         let record = &stored.record;
         if (self.query.only_failed && !record.is_failed_job())
@@ -468,7 +465,8 @@ impl Search {
                 return Ok(());
             }
             page.bytes += SEEK_COST_BYTES;
-            if last_exit(reader, segments, record.job)?
+            if amender
+                .last_exit(record.job)?
                 .is_some_and(|latest| latest.sort_key() > stored.sort_key())
             {
                 return Ok(());

@@ -1,6 +1,8 @@
 //! Tests that a failure report is recorded whatever its text, and only for its own attempt. The
 //! queue is in another group than the node that receives the requests.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 use trellis_api::{Operation as _, RawRequest, routes::ReportFailure};
 use trellis_queue::{
@@ -187,5 +189,57 @@ fn an_undelivered_attempt_does_not_make_a_report_outdated() {
         call(&group, "POST queues/far/settle", &failure);
         let error = jobs[index].finish(is_late, query, DECLINED);
         assert_eq!(error.is_some(), is_failed, "{query}, late: {is_late}");
+    }
+}
+
+#[test]
+fn a_search_finds_reports_and_resolutions_in_later_segments() {
+    let group = Group::start();
+    // A segment has 1/32 of this size, which is about eight of the jobs.
+    let settings = json!({"history_s": 3_600, "history_bytes": 1 << 20});
+    call(&group, "PUT queues/q", &settings);
+    let messages = vec![json!({"body": "x".repeat(4_000)}); 60];
+    call(
+        &group,
+        "POST queues/q/messages",
+        &json!({"messages": messages}),
+    );
+    let pulled = call(&group, "POST queues/q/pull", &json!({"max": 60}));
+    // The jobs finish out of order, so that the segments cover each other's IDs.
+    for step in 0..60 {
+        let lease = &pulled["messages"][step * 7 % 60]["lease_id"];
+        call(&group, "POST queues/q/settle", &json!({"ack": [lease]}));
+    }
+    for id in (1..=60).filter(|id| id % 4 != 0) {
+        let report = json!({"error": "declined", "will_retry": id % 4 == 1});
+        call(
+            &group,
+            &format!("POST queues/q/messages/{id}/report"),
+            &report,
+        );
+        if id % 4 == 2 {
+            let selection = json!({"ids": [id.to_string()]});
+            call(&group, "POST queues/q/failed-jobs/dismiss", &selection);
+        }
+    }
+    for (query, remainders) in [
+        ("state=done", &[0][..]),
+        ("state=failed", &[2, 3]),
+        ("state=failed&unresolved=true", &[3]),
+        ("state=finished&error=declined", &[1, 2, 3]),
+    ] {
+        let found = call(
+            &group,
+            &format!("GET queues/q/search?{query}"),
+            &Value::Null,
+        );
+        let messages = found["messages"].as_array().expect("messages");
+        let ids: BTreeSet<_> = messages
+            .iter()
+            .map(|message| message["id"].to_string())
+            .collect();
+        let expected = (1..=60).filter(|id| remainders.contains(&(id % 4)));
+        let expected: BTreeSet<_> = expected.map(|id| format!("\"msg_{id}\"")).collect();
+        assert_eq!(ids, expected, "{query}");
     }
 }
