@@ -110,7 +110,7 @@ export function Skipped({ progress }) {
   const keys = [...new Set(full.map(({ key, first_id: id }) => (key ? `“${key}”` : `that of ${id}`)))];
   const named = keys.slice(0, FULL_KEYS_SHOWN).join(', ') + (keys.length > FULL_KEYS_SHOWN ? ' and others' : '');
   return html`${superseded > 0 && html`<p><strong>${plural(superseded, 'job')} skipped:</strong> a later job does the same work.</p>`}
-    ${withoutBody > 0 && html`<p><strong>${plural(withoutBody, 'job')} skipped:</strong> history did not keep the body.</p>`}
+    ${withoutBody > 0 && html`<p><strong>${plural(withoutBody, 'job')} skipped:</strong> history has no body to send.</p>`}
     ${late > 0 && html`<p><strong>${plural(late, 'job')} skipped:</strong> ${DEADLINE_ADVICE}</p>`}
     ${refused > 0 && html`<p class="wrap"><strong>${plural(refused, 'job')} skipped:</strong> the key is full (${named}). Try again when it has room.</p>`}`;
 }

@@ -60,8 +60,9 @@ pub(super) fn drain_and_wait(admin: &NodeArgs, seconds: Option<u64>) -> Result<(
     while last_step != DRAINED {
         let is_limited = seconds.is_some() || (is_old && last_step.starts_with(DRAIN_IS_WAITING));
         if is_limited && Instant::now() >= deadline {
+            let waited = limit + GRACE_PERIOD.as_secs();
             let reason = format!(
-                "the node is still draining after {limit} s ({last_step}); to keep waiting, repeat the command; {ADVICE}"
+                "the node is still draining after {waited} s ({last_step}); to keep waiting, repeat the command; {ADVICE}"
             );
             return Err(Failure::new(Exit::Failed, reason));
         }
