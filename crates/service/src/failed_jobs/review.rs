@@ -22,7 +22,11 @@ use super::{
     scan::{Conditions, Cursor, FailedJob, QueueHistory, read_queue_history},
     successors::{Finding, Successors},
 };
-use crate::local::{LocalQueues, StateView};
+use crate::{
+    budget::Permit,
+    history::job_index::JobIndex,
+    local::{LocalQueues, StateView},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -58,6 +62,27 @@ struct Review {
     state: QueueState,
     began_at: Timestamp,
     paused_until: Option<Instant>,
+}
+
+/// What the earlier pages of a review have read from history, so that the later ones need not read
+/// it again. It lacks the jobs that have finished meanwhile, which the next review finds.
+#[derive(Default)]
+struct ReviewIndex {
+    jobs: JobIndex,
+    /// The latest time from which a page has searched. Earlier records may be missing.
+    since: Timestamp,
+    memory: Permit,
+}
+
+impl ReviewIndex {
+    /// Reserves the memory of the index, or returns an empty one if the node has none to spare.
+    fn within_budget(self, local: &LocalQueues, queue: &TubeName) -> Self {
+        drop(self.memory);
+        match local.scan_cache().try_reserve(queue, &self.jobs) {
+            Some(memory) => Self { memory, ..self },
+            None => Self::default(),
+        }
+    }
 }
 
 /// Reviews the queues that have failed jobs while this node is the leader. It never returns.
@@ -210,6 +235,8 @@ async fn resolve_superseded(
     let mut position: Option<(Cursor, Vec<u64>)> = None;
     let mut unchecked_until = Timestamp(0);
     let mut is_complete = true;
+    let mut index = ReviewIndex::default();
+    let index_bytes_max = local.scan_cache().index_bytes_max();
     loop {
         let skipped = unaffected.clone();
         let read = move |history: &QueueHistory<'_>| {
@@ -219,7 +246,6 @@ async fn resolve_superseded(
                 .iter()
                 .all(|number| history.segments.iter().any(|(other, _)| other == number));
             let (jobs, next) = history.page_without(&skipped, &Conditions::default(), start)?;
-            let mut successors = Successors::of(&jobs);
             // A rerun of a job can finish before the original is reported as failed, and therefore
             // before `since`. For new failures, search back to the job's creation.
             let mut search_since = since;
@@ -228,11 +254,25 @@ async fn resolve_superseded(
                     search_since = job.created;
                 }
             }
-            successors.add_finished(history, search_since)?;
+            if search_since < index.since {
+                index.jobs = JobIndex::default();
+            }
+            index.since = search_since;
+            // A new index would be of no use after the last page.
+            let bytes_max = if next.is_some() { index_bytes_max } else { 0 };
+            let successors = Successors::search_finished(
+                history,
+                &jobs,
+                search_since,
+                &mut index.jobs,
+                bytes_max,
+            )?;
             let next = next.map(|next| (next, segments_ahead(history, next)));
-            Ok((jobs, successors, next, is_intact))
+            Ok((jobs, successors, next, is_intact, index))
         };
-        let (jobs, successors, next, is_intact) = read_queue_history(local, queue, read).await?;
+        let (jobs, successors, next, is_intact, grown) =
+            read_queue_history(local, queue, read).await?;
+        index = grown.within_budget(local, queue);
         is_complete &= is_intact;
         let mut superseded = Vec::new();
         for job in &jobs {

@@ -69,7 +69,7 @@ pub(super) struct Successors {
 }
 
 impl Successors {
-    pub(super) fn of(jobs: &[FailedJob]) -> Self {
+    fn of(jobs: &[FailedJob]) -> Self {
         let mut search = Self::default();
         for job in jobs {
             search.has_copy.insert(job.id, false);
@@ -80,7 +80,6 @@ impl Successors {
                 *latest = job.id.max(*latest);
             }
         }
-        search.ranges = Arc::new(Vec::from_iter(search.first().map(|first| first..u64::MAX)));
         search
     }
 
@@ -92,9 +91,9 @@ impl Successors {
         jobs: &[FailedJob],
     ) -> Result<Self, Problem> {
         let mut search = Self::of(jobs);
-        let Some(first) = search.first() else {
+        if jobs.is_empty() {
             return Ok(search);
-        };
+        }
         let mut cache = local.scan_cache().lock(queue).await;
         let name = queue.clone();
         let read_counters = move |replica: &StateView<'_>| {
@@ -107,12 +106,8 @@ impl Successors {
         };
         let found = local.read_linearizable(read_counters).await?;
         let (counters, next_job, at) = found.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
-        let needs_ids = !search.latest.is_empty();
         let index = std::mem::take(&mut cache.job_index);
-        let index = index.for_search(counters, first, needs_ids, cache.index_bytes_max());
-        search.ranges = Arc::new(index.ranges(first, search.links()));
-        search.latest_unreadable = index.latest_unreadable(search.rerun_bytes_max);
-        search.index = index;
+        search.use_index(index, counters, local.scan_cache().index_bytes_max());
 
         // History comes last, so that a job that finishes in between is not missed.
         search.add_live(local, queue, at).await?;
@@ -121,11 +116,55 @@ impl Successors {
             Ok(search)
         };
         let mut search = read_queue_history(local, queue, read).await?;
-        if !search.is_cut {
-            search.index.complete(first..next_job.0);
-        }
-        cache.job_index = std::mem::take(&mut search.index);
+        cache.job_index = search.take_index(next_job);
         Ok(search)
+    }
+
+    /// Searches the jobs that have finished at or after `since`. `index` is empty, or comes from
+    /// a search of this kind with the same or an earlier `since`. The search may then miss the
+    /// jobs that have finished after that one.
+    pub(super) fn search_finished(
+        history: &QueueHistory<'_>,
+        jobs: &[FailedJob],
+        since: Timestamp,
+        index: &mut JobIndex,
+        index_bytes_max: usize,
+    ) -> io::Result<Self> {
+        let mut search = Self::of(jobs);
+        search.use_index(
+            std::mem::take(index),
+            QueueCounters::default(),
+            index_bytes_max,
+        );
+        search.add_finished(history, since)?;
+        let highest = history
+            .segments
+            .iter()
+            .map(|(_, segment)| segment.highest_job);
+        *index = search.take_index(JobId(highest.max().unwrap_or(0) + 1));
+        Ok(search)
+    }
+
+    /// Limits the search to the matches in `index`, and to the jobs that it does not cover.
+    fn use_index(&mut self, index: JobIndex, counters: QueueCounters, bytes_max: usize) {
+        let Some(first) = self.first() else {
+            self.index = index;
+            return;
+        };
+        let index = index.for_search(counters, first, !self.latest.is_empty(), bytes_max);
+        self.ranges = Arc::new(index.ranges(first, self.links()));
+        self.latest_unreadable = index.latest_unreadable(self.rerun_bytes_max);
+        self.index = index;
+    }
+
+    /// Returns the index after a search of the jobs before `end`.
+    fn take_index(&mut self, end: JobId) -> JobIndex {
+        if let Some(first) = self.first()
+            && !self.is_cut
+        {
+            self.index.complete(first..end.0);
+        }
+        std::mem::take(&mut self.index)
     }
 
     pub(super) fn finding(&self, job: &FailedJob) -> Finding {
@@ -198,11 +237,7 @@ impl Successors {
     }
 
     /// Examines the jobs that have finished at or after `since`.
-    pub(super) fn add_finished(
-        &mut self,
-        history: &QueueHistory<'_>,
-        since: Timestamp,
-    ) -> io::Result<()> {
+    fn add_finished(&mut self, history: &QueueHistory<'_>, since: Timestamp) -> io::Result<()> {
         self.checked_since = history.checked_since.unwrap_or(Timestamp(u64::MAX));
         let ranges = Arc::clone(&self.ranges);
         let mut bytes = 0;

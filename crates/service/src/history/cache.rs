@@ -120,6 +120,17 @@ impl ScanCache {
         }
     }
 
+    /// Returns the limit of a [`JobIndex`], which leaves room for the rest of a queue's cache.
+    pub(crate) fn index_bytes_max(&self) -> usize {
+        self.queue_bytes_max / 2
+    }
+
+    /// Reserves the memory of an index that its user keeps outside the cache.
+    pub(crate) fn try_reserve(&self, queue: &TubeName, index: &JobIndex) -> Option<Permit> {
+        self.memory
+            .try_reserve(queue.as_str(), index.memory_bytes())
+    }
+
     fn get(&self, queue: &TubeName) -> SharedCache {
         let (mut queues, now) = (self.queues.lock(), Instant::now());
         queues.retain(|_, (_, used_at)| now < *used_at + UNUSED_MAX);
@@ -146,13 +157,6 @@ impl QueueCache {
             .chain([self.job_index.memory_bytes()])
             .chain([&self.names, &self.names_without_error].map(KnownNames::memory_bytes))
             .sum()
-    }
-}
-
-impl CacheGuard {
-    /// Returns the limit of the [`JobIndex`], which leaves room for the rest of the cache.
-    pub(crate) fn index_bytes_max(&self) -> usize {
-        self.bytes_max / 2
     }
 }
 

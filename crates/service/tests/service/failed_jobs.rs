@@ -1,7 +1,7 @@
 //! Tests the counting and retrying of failed jobs, and the leader's background check of them.
 
 use serde_json::{Value, json};
-use trellis_api::{RawRequest, fields::parse_json};
+use trellis_api::{RawRequest, failed_jobs::PAGE_JOBS_MAX, fields::parse_json};
 use trellis_queue::managed::ReviewNeed;
 use trellis_service::{Caller, review_failed_jobs};
 
@@ -227,6 +227,42 @@ fn a_review_finds_the_later_run_of_a_job_whose_segment_it_has_skipped() {
         tube.assert_unresolved(unresolved);
     }
     task.abort();
+}
+
+#[test]
+fn a_review_finds_later_runs_for_each_of_its_pages() {
+    const JOBS: usize = PAGE_JOBS_MAX + 100;
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    for first in (0..JOBS).step_by(100) {
+        let messages = (first..first + 100).map(|uuid| json!({"body": job("Charge", uuid)}));
+        tube.call(
+            "POST",
+            "/messages",
+            json!({"messages": Vec::from_iter(messages)}),
+        );
+        let pulled = tube.call("POST", "/pull", json!({"max": 100}));
+        let messages = pulled["messages"].as_array().expect("messages").iter();
+        let leases = Vec::from_iter(messages.map(|message| &message["lease_id"]));
+        tube.call("POST", "/settle", json!({"ack": leases}));
+    }
+    for id in 1..=JOBS {
+        let report = json!({"error": "declined"});
+        tube.call("POST", &format!("/messages/{id}/report"), report);
+    }
+    for uuid in [0, JOBS - 1] {
+        tube.succeed(job("Charge", uuid));
+    }
+    let review = review_failed_jobs(group.service.local().clone());
+    let task = group.run(async { tokio::spawn(review).abort_handle() });
+    let local = group.service.local();
+    let name = crate::fixture::name("far");
+    group.wait("the review", || {
+        let need = local.read_local(|replica| replica.machine.review_need(&name, replica.now));
+        matches!(need, Ok(ReviewNeed::None))
+    });
+    task.abort();
+    assert_eq!(tube.get("")["failed_jobs"], JOBS - 2);
 }
 
 #[test]
