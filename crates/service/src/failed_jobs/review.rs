@@ -71,16 +71,19 @@ struct ReviewIndex {
     jobs: JobIndex,
     /// The latest time from which a page has searched. Earlier records may be missing.
     since: Timestamp,
+    /// 0 if the review does without an index.
+    bytes_max: usize,
     memory: Permit,
 }
 
 impl ReviewIndex {
-    /// Reserves the memory of the index, or returns an empty one if the node has none to spare.
+    /// Reserves the memory of the index. If it is full or the node has no memory to spare, the
+    /// review continues without it, because each page would build it again in vain.
     fn within_budget(self, local: &LocalQueues, queue: &TubeName) -> Self {
         drop(self.memory);
         match local.scan_cache().try_reserve(queue, &self.jobs) {
-            Some(memory) => Self { memory, ..self },
-            None => Self::default(),
+            Some(memory) if !self.jobs.is_full() => Self { memory, ..self },
+            _ => Self::default(),
         }
     }
 }
@@ -235,8 +238,10 @@ async fn resolve_superseded(
     let mut position: Option<(Cursor, Vec<u64>)> = None;
     let mut unchecked_until = Timestamp(0);
     let mut is_complete = true;
-    let mut index = ReviewIndex::default();
-    let index_bytes_max = local.scan_cache().index_bytes_max();
+    let mut index = ReviewIndex {
+        bytes_max: local.scan_cache().index_bytes_max(),
+        ..ReviewIndex::default()
+    };
     loop {
         let skipped = unaffected.clone();
         let read = move |history: &QueueHistory<'_>| {
@@ -259,7 +264,7 @@ async fn resolve_superseded(
             }
             index.since = search_since;
             // A new index would be of no use after the last page.
-            let bytes_max = if next.is_some() { index_bytes_max } else { 0 };
+            let bytes_max = if next.is_some() { index.bytes_max } else { 0 };
             let successors = Successors::search_finished(
                 history,
                 &jobs,

@@ -153,7 +153,6 @@ impl Successors {
         };
         let index = index.for_search(counters, first, !self.latest.is_empty(), bytes_max);
         self.ranges = Arc::new(index.ranges(first, self.links()));
-        self.latest_unreadable = index.latest_unreadable(self.rerun_bytes_max);
         self.index = index;
     }
 
@@ -239,6 +238,7 @@ impl Successors {
     /// Examines the jobs that have finished at or after `since`.
     fn add_finished(&mut self, history: &QueueHistory<'_>, since: Timestamp) -> io::Result<()> {
         self.checked_since = history.checked_since.unwrap_or(Timestamp(u64::MAX));
+        self.latest_unreadable = self.index.latest_unreadable(self.rerun_bytes_max, since);
         let ranges = Arc::clone(&self.ranges);
         let mut bytes = 0;
         for (number, segment) in history.segments.iter().rev() {
@@ -309,7 +309,8 @@ impl Successors {
         if let Some(id) = identity::framework_id(stored) {
             self.add_framework_id(record.job, &id);
         } else if !exit.keeps_body {
-            self.index.add_unreadable(record.job, exit.body_bytes);
+            self.index
+                .add_unreadable(record.job, exit.body_bytes, record.at);
             if exit.body_bytes <= self.rerun_bytes_max {
                 self.latest_unreadable = self.latest_unreadable.max(Some(record.job));
             }

@@ -14,7 +14,7 @@ use std::{
     ops::Range,
 };
 
-use trellis_types::JobId;
+use trellis_types::{JobId, Timestamp};
 
 /// The memory of an entry, including its part of a tree's node.
 const ENTRY_BYTES: usize = 32;
@@ -45,8 +45,9 @@ pub(crate) struct JobIndex {
     has_framework_ids: bool,
     /// The hash of each link, with its job. A collision only causes a needless read.
     links: BTreeSet<(u64, JobId)>,
-    /// By body size, the latest finished job whose framework ID is unknown.
-    unreadable: BTreeMap<u32, JobId>,
+    /// By body size, the highest ID and the latest end among the finished jobs whose framework ID
+    /// is unknown.
+    unreadable: BTreeMap<u32, (JobId, Timestamp)>,
     bytes_max: usize,
 }
 
@@ -104,10 +105,12 @@ impl JobIndex {
         ranges
     }
 
-    /// Returns the latest job of at most this size whose framework ID is unknown.
-    pub(crate) fn latest_unreadable(&self, body_bytes_max: u32) -> Option<JobId> {
+    /// Returns the latest job of at most this size whose framework ID is unknown, and that may have
+    /// finished at or after `since`.
+    pub(crate) fn latest_unreadable(&self, body_bytes_max: u32, since: Timestamp) -> Option<JobId> {
         let jobs = self.unreadable.range(..=body_bytes_max);
-        jobs.map(|(_, job)| *job).max()
+        let recent = jobs.filter(|(_, (_, finished))| *finished >= since);
+        recent.map(|(_, (job, _))| *job).max()
     }
 
     pub(crate) fn add(&mut self, job: JobId, link: Link<'_>) {
@@ -116,10 +119,10 @@ impl JobIndex {
         }
     }
 
-    pub(crate) fn add_unreadable(&mut self, job: JobId, body_bytes: u32) {
+    pub(crate) fn add_unreadable(&mut self, job: JobId, body_bytes: u32, finished: Timestamp) {
         if self.has_room() {
-            let latest = self.unreadable.entry(body_bytes).or_insert(job);
-            *latest = job.max(*latest);
+            let latest = self.unreadable.entry(body_bytes).or_insert((job, finished));
+            *latest = (job.max(latest.0), finished.max(latest.1));
         }
     }
 
@@ -134,6 +137,11 @@ impl JobIndex {
 
     pub(super) fn memory_bytes(&self) -> usize {
         (self.links.len() + self.unreadable.len()) * ENTRY_BYTES
+    }
+
+    /// Whether entries have used up the index's room, so that it may have refused one.
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes_max > 0 && !self.has_room()
     }
 
     fn has_room(&self) -> bool {
@@ -182,6 +190,15 @@ mod tests {
         assert_eq!(examined(20), [(70, 71), (100, END)]);
         assert_eq!(examined(3), [(4, 10), (53, 54), (100, END)]);
         assert_eq!(examined(200), [(201, END)]);
+    }
+
+    #[test]
+    fn an_unreadable_job_counts_only_for_a_search_that_goes_back_to_it() {
+        let mut index = searched(1_000, true);
+        index.add_unreadable(JobId(20), 100, Timestamp(5));
+        assert_eq!(index.latest_unreadable(100, Timestamp(5)), Some(JobId(20)));
+        assert_eq!(index.latest_unreadable(100, Timestamp(6)), None);
+        assert_eq!(index.latest_unreadable(99, Timestamp(5)), None);
     }
 
     #[test]
