@@ -337,12 +337,11 @@ fn a_worker_finishes_a_job_of_another_group_after_its_node_has_died() {
         .expect_reply(&Request::Touch(job), &Reply::NotFound)
         .expect("a live worker's job cannot be taken over");
     cluster.kill(0).expect("a running node");
-    // A worker retries after it has lost its connection. Until then the dying process also holds
-    // its link to group 1.
     worker.receive().expect_err("the connection is closed");
-    retry
-        .expect_reply(&Request::Touch(job), &Reply::Touched)
-        .expect("a takeover");
+    // The command does not wait until group 1 has noticed that its link to the node is gone.
+    wait_until("a takeover", || {
+        retry.expect_reply(&Request::Touch(job), &Reply::Touched)
+    });
 }
 
 #[test]
