@@ -222,8 +222,8 @@ pub(crate) enum Command {
     /// client when it has finished its reserved jobs. If the cluster still needs the node after 240
     /// seconds, the command fails, and the node keeps serving.
     Drain {
-        /// Fail if the node is not drained 15 seconds after TIME (240 if no value is given). If it is
-        /// waiting for jobs then, they keep running, and the drain continues.
+        /// Fail if the node is not drained 15 seconds after TIME (240 if no value is given). If it
+        /// is waiting for jobs then, they keep running, and the drain continues.
         #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "240",
               value_parser = seconds_within::<u64>(1..=604_800))]
         wait: Option<u64>,

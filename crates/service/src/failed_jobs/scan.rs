@@ -311,7 +311,8 @@ impl QueueHistory<'_> {
     }
 
     /// Visits the IDs of the records in a history segment that may describe the deletion of an
-    /// unresolved failed job with one of these `ids`, highest first. The caller must check each one.
+    /// unresolved failed job with one of these `ids`, highest first. The caller must check each
+    /// one.
     fn scan_candidates(
         &self,
         number: u64,

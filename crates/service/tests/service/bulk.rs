@@ -79,8 +79,8 @@ fn deleting_dead_letters_by_id_spares_one_that_was_retried() {
     }
 }
 
-/// Creates the queue `q`, in which the keys `a` and `b` and the messages without a key each have one
-/// message in flight, one dead, two delayed and three ready.
+/// Creates the queue `q`, in which the keys `a` and `b` and the messages without a key each have
+/// one message in flight, one dead, two delayed and three ready.
 fn fill_every_state(group: &Group, settings: &Value) {
     group.create_queue("dead");
     call(group, "PUT queues/q", settings);

@@ -19,9 +19,9 @@ pub(crate) enum ModelOp {
         session: u64,
         in_order: bool,
     },
-    /// The first attempt of a `reserve-job`, whose reservation the cluster has revoked (design 7.9).
-    /// The node has then repeated the command, and replied at `replied_at`. The model allows one
-    /// such attempt, because a second revocation needs a second fault during the same command.
+    /// The first attempt of a `reserve-job`, whose reservation the cluster has revoked (design
+    /// 7.9). The node has then repeated the command, and replied at `replied_at`. The model allows
+    /// one such attempt, because a second revocation needs a second fault during the same command.
     RevokedReserveJob {
         job: usize,
         session: u64,
