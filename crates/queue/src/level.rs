@@ -12,7 +12,7 @@ use crate::machine::apply::earlier_levels::features::with_earlier_features;
 /// [`Machine::feature_level`](crate::Machine::feature_level), this binary produces the outcomes,
 /// rows and digests of that level. Level 0 means that the cluster is still bootstrapping, and
 /// behaves like level 1.
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 8;
 
 /// The lowest feature level at which a node serves clients: the highest of the previous release. A
 /// cluster raises itself to it (design 13.5), so only `apply` and the store need to ask for a
@@ -44,7 +44,10 @@ macro_rules! features {
 
 // The rows of the levels above `SERVING_LEVEL` go between these braces. Those of a released level
 // never change, because the logs of every release must replay.
-with_earlier_features!(features {});
+with_earlier_features!(features {
+    /// A failure report that names its attempt is ignored once another attempt has begun.
+    ConditionalReports = 8,
+});
 
 impl Feature {
     /// Returns whether a cluster at `level` has this feature.

@@ -5,11 +5,11 @@ use std::{path::Path, process::Command};
 use serde_json::json;
 use trellis_testkit::{
     Release,
-    process::{Cluster, Nodes, clean_command, temporary_dir, trellis_binary},
-    user::{text, user, user_at},
+    process::{Nodes, clean_command, temporary_dir, trellis_binary},
+    user::{text, user_at},
 };
 
-use super::mixed_groups::api_address;
+use super::mixed_groups::{api_address, upgrade};
 
 #[track_caller]
 fn succeed(command: &mut Command) {
@@ -17,11 +17,25 @@ fn succeed(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
-/// Saves a cluster of the current build with `program`. Of its three jobs in `mail`, one is
-/// ready, one has failed, and one has failed and was dismissed.
+/// Prepares a node that runs `program` and has an HTTP API.
+fn prepare_node(program: &Path) -> Nodes {
+    let mut nodes = Nodes::prepare(1, program);
+    let api = api_address(&nodes);
+    nodes.launch(0).variables = vec![
+        ("TRELLIS_API_LISTEN".into(), api.to_string()),
+        ("TRELLIS_API_AUTH".into(), "remote".into()),
+    ];
+    nodes
+}
+
+/// Upgrades a node from `program` to the current build, without finishing the upgrade, and saves it
+/// with `program`. Of its three jobs in `mail`, one is ready, one has failed, and one has failed and
+/// was dismissed.
 fn save(program: &Path, file: &Path) {
-    let cluster = Cluster::builder().start().expect("a cluster");
-    let client = user(&cluster, 0);
+    let mut nodes = prepare_node(program);
+    nodes.start_all();
+    upgrade(&mut nodes);
+    let client = user_at(api_address(&nodes));
     let settings = json!({"history_s": 3_600, "max_retries": null});
     client.expect_ok("PUT", "/queues/mail", settings);
     let post = |path: &str, body| client.expect_ok("POST", &format!("/queues/mail/{path}"), body);
@@ -42,7 +56,7 @@ fn save(program: &Path, file: &Path) {
     });
     post("failed-jobs/dismiss", json!({"ids": [ids[1]]}));
     post("messages", json!({"body": {"uuid": "ready"}}));
-    let admin = cluster.admin_address(0).to_string();
+    let admin = nodes.admin_address(0).to_string();
     succeed(
         clean_command(program)
             .args(["backup", "save", "--addr", &admin])
@@ -54,13 +68,9 @@ fn save(program: &Path, file: &Path) {
 /// `mail`.
 fn restore_and_retry(program: &Path, file: &Path) -> Vec<String> {
     succeed(clean_command(program).args(["backup", "verify"]).arg(file));
-    let mut nodes = Nodes::prepare(1, program);
+    let mut nodes = prepare_node(program);
     let api = api_address(&nodes);
     let launch = nodes.launch(0);
-    launch.variables = vec![
-        ("TRELLIS_API_LISTEN".into(), api.to_string()),
-        ("TRELLIS_API_AUTH".into(), "remote".into()),
-    ];
     let peers = launch.peers.to_string();
     succeed(
         clean_command(program)

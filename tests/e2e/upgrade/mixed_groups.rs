@@ -76,7 +76,7 @@ fn check_upgrade_of(release: Release, upgraded: usize) {
     check_both_directions(apis, &routes);
 }
 
-fn upgrade(group: &mut Nodes) {
+pub(super) fn upgrade(group: &mut Nodes) {
     assert!(group.stop(0).success(), "{}", group.log(0));
     group.launch(0).binary = trellis_binary().expect("the binary was built");
     group.start_all();

@@ -10,6 +10,7 @@ use trellis_checker::{
     check,
     history::{self, FaultStage, Header, NodeEvent, Requirements, managed::ManagedLoad},
 };
+use trellis_queue::FEATURE_LEVEL;
 use trellis_testkit::{
     Release,
     process::{Nodes, trellis_binary},
@@ -130,7 +131,9 @@ fn check_upgrade_from(release: Release) {
         );
     }
 
+    nodes.admin(0, &["upgrade", "finish"]);
     wait_for_scenarios(&recording, 6);
+    assert_eq!(levels(&nodes), [Some(FEATURE_LEVEL.into()); 3]);
 
     recording.drain_and_finish().expect("final states");
     assert_equal_digests(&nodes);

@@ -44,6 +44,15 @@ fn levels(nodes: &Nodes) -> Vec<Option<u64>> {
     (0..3).map(level).collect()
 }
 
+fn wait_for_level(nodes: &Nodes, level: u32) {
+    wait_until("the new level on all nodes", || {
+        let current = levels(nodes);
+        (current == [Some(level.into()); 3])
+            .then_some(())
+            .ok_or(current)
+    });
+}
+
 /// One job in each of three states.
 struct SampleJobs {
     ready: JobId,
@@ -101,15 +110,17 @@ mod release_01071ffd {
         let mut nodes = Nodes::prepare(3, &old);
         nodes.start_all();
         let sample_jobs = SampleJobs::put(nodes.address(0));
-        for program in [&new, &old] {
+        for program in [&new, &old, &new] {
             for node in 0..3 {
                 replace_binary(&mut nodes, node, program);
             }
-            // This release adds no level, so a rollback remains possible even after this.
-            nodes.admin(0, &["upgrade", "finish"]);
-            assert_eq!(levels(&nodes), [Some(FEATURE_LEVEL.into()); 3]);
+            assert_eq!(levels(&nodes), [Some(SERVING_LEVEL.into()); 3]);
             sample_jobs.assert_unchanged(nodes.address(1));
         }
+        nodes.admin(0, &["upgrade", "finish"]);
+        wait_for_level(&nodes, FEATURE_LEVEL);
+        replace_binary(&mut nodes, 0, &new);
+        sample_jobs.assert_unchanged(nodes.address(0));
     }
 
     /// The first new node can serve only after the level has risen, which it must request from a
@@ -131,12 +142,7 @@ mod release_01071ffd {
 
         let first = (nodes.leader() + 1) % 3;
         replace_binary(&mut nodes, first, &new);
-        wait_until("the new level on all nodes", || {
-            let current = levels(&nodes);
-            (current == [Some(SERVING_LEVEL.into()); 3])
-                .then_some(())
-                .ok_or(current)
-        });
+        wait_for_level(&nodes, SERVING_LEVEL);
         replace_binary(&mut nodes, first, &old);
         for node in 0..3 {
             replace_binary(&mut nodes, node, &new);

@@ -362,6 +362,9 @@ pub struct FailureReport {
     /// A reference to the history record of the job's deletion. Set if the job was deleted before
     /// this report arrived and is still counted as a success.
     pub exit: Option<CheckedExit>,
+    /// The attempt that must still be the latest one of a message that exists. Otherwise the
+    /// outcome is [`Stale`](super::SettleOutcome::Stale).
+    pub expected_attempt: Option<u32>,
 }
 
 /// Applies one operation to many messages, or to jobs of a plain tube.

@@ -31,9 +31,6 @@ const NODE_OFFSET: usize = 10;
 const EPOCH_OFFSET: usize = 19;
 const SEQ_OFFSET: usize = 28;
 const HEADER_BYTES: usize = 37;
-// Every batch declares the serving level, because no command needs more. With a higher level, a
-// batch must declare the one that its commands need, so that an older leader accepts the others.
-const _: () = assert!(FEATURE_LEVEL == SERVING_LEVEL);
 /// The tag of field 15, which holds an item.
 const ITEM_TAG: u8 = 0x7a;
 
@@ -130,6 +127,8 @@ impl BatchBuilder {
         }
         let frame = &mut self.buffer[..];
         frame[LEVEL_OFFSET] = LEVEL_TAG;
+        // No command needs a higher level. A batch with one that does must declare that level, and
+        // the others must not, so that a leader of the previous release accepts them.
         frame[LEVEL_OFFSET + 1..NODE_OFFSET].copy_from_slice(&SERVING_LEVEL.to_le_bytes());
         frame[NODE_OFFSET] = NODE_TAG;
         frame[NODE_OFFSET + 1..EPOCH_OFFSET].copy_from_slice(&incarnation.node.0.to_le_bytes());

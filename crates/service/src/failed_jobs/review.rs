@@ -77,6 +77,23 @@ struct ReviewIndex {
 }
 
 impl ReviewIndex {
+    /// Searches for the successors of one page of `jobs` that have finished since `since`.
+    fn search(
+        &mut self,
+        history: &QueueHistory<'_>,
+        jobs: &[FailedJob],
+        since: Timestamp,
+        is_last_page: bool,
+    ) -> io::Result<Successors> {
+        if since < self.since {
+            self.jobs = JobIndex::default();
+        }
+        self.since = since;
+        // A new index would be of no use after the last page.
+        let bytes_max = if is_last_page { 0 } else { self.bytes_max };
+        Successors::search_finished(history, jobs, since, &mut self.jobs, bytes_max)
+    }
+
     /// Reserves the memory of the index. If it is full or the node has no memory to spare, the
     /// review continues without it, because each page would build it again in vain.
     fn within_budget(self, local: &LocalQueues, queue: &TubeName) -> Self {
@@ -259,19 +276,7 @@ async fn resolve_superseded(
                     search_since = job.created;
                 }
             }
-            if search_since < index.since {
-                index.jobs = JobIndex::default();
-            }
-            index.since = search_since;
-            // A new index would be of no use after the last page.
-            let bytes_max = if next.is_some() { index.bytes_max } else { 0 };
-            let successors = Successors::search_finished(
-                history,
-                &jobs,
-                search_since,
-                &mut index.jobs,
-                bytes_max,
-            )?;
+            let successors = index.search(history, &jobs, search_since, next.is_none())?;
             let next = next.map(|next| (next, segments_ahead(history, next)));
             Ok((jobs, successors, next, is_intact, index))
         };

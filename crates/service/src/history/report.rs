@@ -48,25 +48,34 @@ impl NamedAttempt {
         Ok(checked.transpose()?.map(Self::Reserves))
     }
 
-    /// Compares it with the attempt `latest` of a job that has had this many `undelivered` ones.
-    fn compare(self, latest: u32, undelivered: u32) -> Ordering {
+    /// Returns its number among all attempts of a job.
+    fn number_in(self, attempts: AttemptCount) -> u32 {
         match self {
-            Self::Reserves(reserves) if reserves <= latest => reserves
-                .saturating_add(undelivered)
-                .min(latest)
-                .cmp(&latest),
-            Self::Reserves(number) | Self::Number(number) => number.cmp(&latest),
+            Self::Reserves(reserves) if reserves <= attempts.total => reserves
+                .saturating_add(attempts.undelivered)
+                .min(attempts.total),
+            Self::Reserves(number) | Self::Number(number) => number,
         }
     }
 
-    /// Compares it with the job's latest attempt, if the managed `queue` has the job or its dead
-    /// letter.
-    fn compare_live(
-        self,
-        replica: &StateView<'_>,
-        queue: &TubeName,
-        job: JobId,
-    ) -> Option<Ordering> {
+    /// Compares it with the latest attempt of a job that has had `total` attempts, of which this
+    /// many were `undelivered`.
+    fn compare(self, total: u32, undelivered: u32) -> Ordering {
+        self.number_in(AttemptCount { total, undelivered })
+            .cmp(&total)
+    }
+}
+
+/// How many attempts a job has had, and how many of them reached no worker.
+#[derive(Clone, Copy, Default)]
+struct AttemptCount {
+    total: u32,
+    undelivered: u32,
+}
+
+impl AttemptCount {
+    /// Returns `None` unless the managed `queue` has the job or its dead letter.
+    fn of_live_job(replica: &StateView<'_>, queue: &TubeName, job: JobId) -> Option<Self> {
         replica.machine.queue(queue, replica.now)?.managed?;
         let view = replica.machine.message(job)?;
         let source = view.dead_letter.map(|dead_letter| dead_letter.queue);
@@ -74,7 +83,10 @@ impl NamedAttempt {
             return None;
         }
         let reserves = replica.machine.job(job, replica.now)?.reserves;
-        Some(self.compare(view.attempt, view.attempt.saturating_sub(reserves)))
+        Some(Self {
+            total: view.attempt,
+            undelivered: view.attempt.saturating_sub(reserves),
+        })
     }
 }
 
@@ -108,16 +120,17 @@ async fn submit_report(
         "" => shorten_error(body.error.clone()),
         _ => shorten_message(&body.error),
     };
-    let submit = async |attempt, will_retry, exit| {
-        let error = error.clone();
+    let report = FailureReport {
+        error: error.clone(),
+        will_retry: body.will_retry,
+        ..FailureReport::default()
+    };
+    // Returns whether the report needs nothing more.
+    let submit = async |attempt, report| {
         let item = Settlement {
             job,
             attempt,
-            disposition: Disposition::Report(FailureReport {
-                error,
-                will_retry,
-                exit,
-            }),
+            disposition: Disposition::Report(report),
             response: full_error(&body.error, &body.trace)
                 .filter(|_| cx.local.keeps_full_errors(&queue)),
         };
@@ -129,28 +142,31 @@ async fn submit_report(
         let outcomes = cx.local.execute(command).await?;
         Ok::<_, Problem>(matches!(
             outcomes[..],
-            [SettleOutcome::Applied | SettleOutcome::Late]
+            [SettleOutcome::Applied | SettleOutcome::Late | SettleOutcome::Stale(_)]
         ))
     };
-    // `apply` gives a report to the latest attempt, so this node compares the attempts. An earlier
-    // one needs no report to count as failed, because the job was delivered again.
-    let order = match named {
-        Some(named) => {
-            let name = queue.clone();
-            let compare = move |replica: &StateView<'_>| named.compare_live(replica, &name, job);
-            cx.local.read_linearizable(compare).await?
+    let mut expected_attempt = None;
+    if let Some(named) = named {
+        let name = queue.clone();
+        let count = move |replica: &StateView<'_>| AttemptCount::of_live_job(replica, &name, job);
+        let attempts = cx.local.read_linearizable(count).await?;
+        let number = named.number_in(attempts.unwrap_or_default());
+        match attempts.map(|attempts| number.cmp(&attempts.total)) {
+            // That attempt needs no report to count as failed, because the job was delivered again.
+            Some(Ordering::Less) => return Ok(()),
+            Some(Ordering::Greater) => {
+                let detail = format!("{} has not had that attempt", message_id(job));
+                return Err(Problem::new(Code::NotKept, detail));
+            }
+            // The next attempt can begin before the commit, so `apply` compares them again.
+            Some(Ordering::Equal) | None => expected_attempt = Some(number),
         }
-        None => None,
-    };
-    match order {
-        Some(Ordering::Less) => return Ok(()),
-        Some(Ordering::Greater) => {
-            let detail = format!("{} has not had that attempt", message_id(job));
-            return Err(Problem::new(Code::NotKept, detail));
-        }
-        Some(Ordering::Equal) | None => {}
     }
-    if submit(0, body.will_retry, None).await? {
+    let for_live_job = FailureReport {
+        expected_attempt,
+        ..report.clone()
+    };
+    if submit(0, for_live_job).await? {
         return Ok(());
     }
     // `apply` cannot read the history, so this node looks for the finished message.
@@ -198,8 +214,12 @@ async fn submit_report(
         };
         amend(&mut stored.record, &event);
         let is_first = earlier.is_none() && stored.record.deleted_with_error().is_some();
-        let exit = is_first.then(|| checked_exit(&stored, now, true));
-        if submit(attempt, earlier.unwrap_or(body.will_retry), exit).await? {
+        let for_finished_job = FailureReport {
+            will_retry: earlier.unwrap_or(report.will_retry),
+            exit: is_first.then(|| checked_exit(&stored, now, true)),
+            ..report
+        };
+        if submit(attempt, for_finished_job).await? {
             return Ok(());
         }
     }

@@ -3,7 +3,10 @@
 use std::{
     cell::Cell,
     io,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -32,6 +35,8 @@ pub(super) struct ClientHost {
     /// Whether half of the workload clients connect through the proxy.
     uses_proxy: bool,
     pub(super) receivers: Receivers,
+    /// Set when a node has applied the highest feature level.
+    pub(super) has_seen_highest_level: AtomicBool,
 }
 
 impl ClientHost {
@@ -64,6 +69,7 @@ pub(super) fn client_context(
         nodes: nodes.clone(),
         uses_proxy,
         receivers: Receivers::default(),
+        has_seen_highest_level: AtomicBool::new(false),
     };
     let workload = Workload::new(header.seed, profile);
     ClientContext::new(client_host, out, header, workload, nodes)
@@ -79,6 +85,10 @@ impl Environment for ClientHost {
     const ZONE_DISAGREEMENT_S: Option<u32> = Some(ZONE_DISAGREEMENT_S);
 
     type Stream = Socket;
+
+    fn is_at_highest_level(&self) -> bool {
+        self.has_seen_highest_level.load(Ordering::Relaxed)
+    }
 
     fn connect(&self, node: usize) -> ConnectFuture<Socket> {
         self.connect_to(&self.nodes[node], Port::Clients)

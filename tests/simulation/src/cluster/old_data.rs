@@ -1,11 +1,12 @@
 //! Starts a cluster on the data of an old release, and disturbs its rise to the serving level.
 //!
 //! The rise needs every member, and no node may accept a client before it. `World` checks the
-//! latter whenever it samples the nodes.
+//! latter whenever it samples the nodes. The upgrade is finished later, under load and faults.
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use trellis_checker::history::FaultStage;
 use trellis_queue::SERVING_LEVEL;
+use trellis_testkit::recording::Environment as _;
 
 use super::{fault::Fault, world::World};
 
@@ -15,6 +16,8 @@ const REPORT_TIMEOUT_MS: u64 = 30_000;
 const FAULTS: usize = 4;
 /// The longest time between two of those faults. The rise takes about as long.
 const FAULT_INTERVAL_MAX_MS: u64 = 1_500;
+/// The longest time from the last of those faults until an operator tries to finish the upgrade.
+const FINISH_DELAY_MAX_MS: u64 = 20_000;
 
 /// Starts all hosts, and leaves no fault behind. The cluster may not be ready yet.
 pub(super) fn start(world: &mut World, seed: u64) {
@@ -58,6 +61,22 @@ pub(super) fn start(world: &mut World, seed: u64) {
         world.start(victim);
     }
     record(world, FaultStage::End);
+    world.finishes_upgrade_at = Some(world.now + random.random_range(0..FINISH_DELAY_MAX_MS));
+}
+
+/// Acts as an operator who repeats `trellis upgrade finish` on a random node until it has worked.
+pub(super) fn finish_upgrade(world: &mut World) {
+    if world.finishes_upgrade_at.is_some_and(|at| at <= world.now) && !is_finished(world) {
+        let host = world.random.random_range(0..world.hosts.len());
+        world.hosts[host].spawn(|node| async move {
+            // The node refuses while a member is down.
+            let _ = node.cluster().finish_upgrade().await;
+        });
+    }
+}
+
+pub(super) fn is_finished(world: &World) -> bool {
+    world.clients.environment.is_at_highest_level()
 }
 
 /// Waits until every running node is below the serving level, and gives `reason` for being unready.

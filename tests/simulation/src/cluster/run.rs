@@ -328,6 +328,12 @@ fn run_phases(
         scenarios.is_finished()
     });
     scenarios.abort();
+    if !world.run_until(RECOVERY_TIMEOUT_MS, |world| old_data::is_finished(world)) {
+        return abort_run(
+            world,
+            "the cluster does not reach the highest feature level",
+        );
+    }
     if !world.run_until(10_000, all_converged) {
         return abort_run(world, "the nodes do not converge");
     }

@@ -23,7 +23,7 @@ use tokio::{
 use trellis_checker::history::{FaultStage, NodeEvent, Record};
 use trellis_cluster::FatalError;
 use trellis_node::NodeSettings;
-use trellis_queue::SERVING_LEVEL;
+use trellis_queue::{FEATURE_LEVEL, SERVING_LEVEL};
 use trellis_types::Timestamp;
 
 use super::{
@@ -31,6 +31,7 @@ use super::{
     host::{self, DataDir, Host},
     logging,
     net::{CLIENT_HOST, CLIENT_HOST_NAME, HostId, Net},
+    old_data,
 };
 
 /// How often the nodes' pending state changes become durable (design 10.1).
@@ -54,6 +55,8 @@ pub(super) struct World {
     stop_causes: BTreeSet<(HostId, StopCause)>,
     /// The hosts that rejoin with an empty disk when they find that they were removed.
     pub(super) may_be_removed: BTreeSet<HostId>,
+    /// The time from which an operator tries to finish the upgrade.
+    pub(super) finishes_upgrade_at: Option<u64>,
     pub(super) random: StdRng,
     client_runtime: Runtime,
     client_clock_start: Instant,
@@ -110,6 +113,7 @@ impl World {
             violations: Vec::new(),
             stop_causes: BTreeSet::new(),
             may_be_removed: BTreeSet::new(),
+            finishes_upgrade_at: None,
             random: StdRng::seed_from_u64(seed ^ 0x776f_726c_6400),
             client_runtime,
             client_clock_start,
@@ -318,6 +322,7 @@ impl World {
         if self.now.is_multiple_of(SAMPLE_INTERVAL_MS) {
             self.sample_nodes();
             self.invite_waiting_nodes();
+            old_data::finish_upgrade(self);
         }
     }
 
@@ -411,6 +416,10 @@ impl World {
                     host.name, status.feature_level
                 );
                 self.violations.push(message);
+            }
+            if status.feature_level == FEATURE_LEVEL {
+                let has_seen = &self.clients.environment.has_seen_highest_level;
+                has_seen.store(true, Ordering::Relaxed);
             }
             if let Some(reason) = host.stop_reason() {
                 let rejoins = self.may_be_removed.contains(&host.id) && reason.is_removal();

@@ -44,6 +44,11 @@ pub trait Environment: Send + Sync + 'static {
     /// disagree about them by up to this many seconds more.
     const ZONE_DISAGREEMENT_S: Option<u32> = None;
 
+    /// Returns whether the cluster is known to have reached the highest feature level of this build.
+    fn is_at_highest_level(&self) -> bool {
+        false
+    }
+
     /// Connects to the beanstalkd port of the node with this index. The future may never complete,
     /// so the caller must apply a timeout.
     fn connect(&self, node: usize) -> ConnectFuture<Self::Stream>;

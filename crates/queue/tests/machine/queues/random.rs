@@ -219,13 +219,19 @@ fn disposition() -> impl Strategy<Value = Disposition> {
     prop_oneof![
         Just(Disposition::Ack),
         Just(Disposition::Confirm),
-        (any::<bool>(), option::of(checked_exit())).prop_map(|(will_retry, exit)| {
-            Disposition::Report(FailureReport {
-                error: "reported".to_owned(),
-                will_retry,
-                exit,
-            })
-        }),
+        (
+            any::<bool>(),
+            option::of(checked_exit()),
+            option::of(1..3_u32)
+        )
+            .prop_map(|(will_retry, exit, expected_attempt)| {
+                Disposition::Report(FailureReport {
+                    error: "reported".to_owned(),
+                    will_retry,
+                    exit,
+                    expected_attempt,
+                })
+            }),
         checked_exit().prop_map(|exit| Disposition::Resolve(FailureResolution::Dismissed, exit)),
         prop_oneof![
             option::of(Just("Charge".to_owned())).prop_map(Disposition::FailingName),

@@ -9,6 +9,7 @@ fn report(exit: Option<CheckedExit>) -> Disposition {
         error: "why".to_owned(),
         will_retry: false,
         exit,
+        expected_attempt: None,
     })
 }
 
@@ -92,6 +93,32 @@ fn a_report_belongs_to_one_attempt_and_changes_no_delivery() {
         unknown,
         "the queue keeps no history"
     );
+}
+
+#[test]
+fn a_report_does_not_mark_an_attempt_that_began_after_the_expected_one() {
+    let level = Feature::ConditionalReports.level();
+    for (level, expected_attempt, outcome, failed_jobs) in [
+        (level, 1, SettleOutcome::Stale(2), 0),
+        (level, 2, SettleOutcome::Applied, 1),
+        // The previous release does not know the field.
+        (level - 1, 1, SettleOutcome::Applied, 1),
+    ] {
+        let (mut fixture, client) = converted_tube(level);
+        let job = fixture.put(client, "q");
+        fixture.reserve_job(client, job);
+        fixture.release(client, job, 0, 0);
+        fixture.reserve_job(client, job);
+        let report = Disposition::Report(FailureReport {
+            error: "why".to_owned(),
+            expected_attempt: Some(expected_attempt),
+            ..FailureReport::default()
+        });
+        let reply = fixture.settle_as(client, job, 0, report);
+        assert_eq!(reply, ManagedReply::Settled(vec![outcome]));
+        fixture.delete(client, job);
+        assert_eq!(fixture.failed_jobs(), (failed_jobs, failed_jobs));
+    }
 }
 
 #[test]

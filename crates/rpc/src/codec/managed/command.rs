@@ -263,6 +263,7 @@ fn encode_disposition(disposition: &Disposition) -> pb::settle_command::settleme
             error: report.error.clone(),
             will_retry: report.will_retry,
             exit: report.exit.map(encode_checked_exit),
+            expected_attempt: report.expected_attempt,
         }),
         Disposition::Resolve(resolution, exit) => Proto::Resolve(Resolve {
             event: resolution.event() as u32,
@@ -323,6 +324,7 @@ pub(in super::super) fn decode_settle(settle: pb::SettleCommand) -> Option<Settl
                 error: report.error,
                 will_retry: report.will_retry,
                 exit: report.exit.map(decode_checked_exit),
+                expected_attempt: report.expected_attempt,
             }),
             Proto::Resolve(resolve) => {
                 let mut all = FailureResolution::ALL.into_iter();

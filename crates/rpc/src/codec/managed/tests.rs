@@ -139,6 +139,7 @@ fn commands() -> Vec<Command> {
             error: "why".to_owned(),
             will_retry: true,
             exit: Some(EXIT),
+            expected_attempt: Some(2),
         }),
         Disposition::Resolve(FailureResolution::Dismissed, EXIT),
         Disposition::FailingName(Some("Charge".to_owned())),

@@ -21,6 +21,7 @@ mod long_leases;
 mod long_timers;
 mod operator;
 mod other_tubes;
+mod overtaken_reports;
 mod producer;
 mod receiver;
 mod reindexing;
@@ -99,7 +100,7 @@ impl Load {
                 let scenario = Scenario::generate(self.seed, number, self.groups);
                 let context = ScenarioContext::start(shared.clone(), number, scenario, self.nodes);
                 running.spawn(async move {
-                    let results: [_; 6] = tokio::join!(
+                    let results: [_; 7] = tokio::join!(
                         biased;
                         operator::run(&context),
                         url_schedule::run(&context),
@@ -107,6 +108,7 @@ impl Load {
                         sqs::run(&context),
                         long_leases::run(&context),
                         failed_jobs::run(&context),
+                        overtaken_reports::run(&context),
                     )
                     .into();
                     for response in results.into_iter().filter_map(Result::err) {

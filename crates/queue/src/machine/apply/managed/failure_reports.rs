@@ -36,6 +36,13 @@ impl Machine {
                 if job.reserves > 0 && (tube == queue || !was_delivered_elsewhere) =>
             {
                 let attempt = job.reserves;
+                if self.has(Feature::ConditionalReports)
+                    && report
+                        .expected_attempt
+                        .is_some_and(|expected| expected != attempt)
+                {
+                    return SettleOutcome::Stale(attempt);
+                }
                 if self.has_memory_for_report(id, will_retry) {
                     let attributes = self.attributes_mut(id);
                     error.clone_into(&mut attributes.error);
