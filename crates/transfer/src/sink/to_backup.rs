@@ -8,7 +8,7 @@ use trellis_cli::{
     output::print,
     utc,
 };
-use trellis_queue::{FEATURE_LEVEL, Machine, Row, TubeId, TubeRow};
+use trellis_queue::{Machine, Row, SERVING_LEVEL, TubeId, TubeRow};
 use trellis_store::compose_backup;
 use trellis_types::{
     JobId, Timestamp, TubeName,
@@ -171,7 +171,8 @@ fn build_state(
     meta.next_tube = tubes.len() as u64 + 1;
     meta.next_sequence = next_sequence;
     meta.total_jobs = source_jobs.len() as u64;
-    meta.feature_level = FEATURE_LEVEL;
+    // The previous release can then restore the file too.
+    meta.feature_level = SERVING_LEVEL;
     let tubes = tubes.into_values().map(Row::Tube);
     let jobs = rows.into_iter().map(Row::Job);
     let machine = Machine::load(std::iter::once(Row::Meta(meta)).chain(tubes).chain(jobs));

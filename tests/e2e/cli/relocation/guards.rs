@@ -390,10 +390,14 @@ fn a_websocket_serves_its_other_queues_and_closes_when_a_missing_one_is_back() {
 
 mod release_01071ffd {
     use super::*;
+    use crate::cli::relocation::when_linked;
 
     #[test]
     fn its_interrupted_move_is_finished_with_the_retention_and_whole_failed_jobs() {
-        let shell = two_shards();
+        // That release can move a tenant only until the upgrade is finished.
+        let mut shell = Shell::with_server(&Release::V0_8.binary(), 2);
+        shell.cluster.replace_binary(&binary()).expect("an upgrade");
+        let shell = when_linked(shell);
         shell.ok("queues create a.mail --retention 1h");
         shell.ok("queues send a.mail 1");
         shell.ok("queues create a.failing --history 1h --history-bytes 64KiB");

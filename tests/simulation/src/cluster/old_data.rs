@@ -16,7 +16,7 @@ const REPORT_TIMEOUT_MS: u64 = 30_000;
 const FAULTS: usize = 4;
 /// The longest time between two of those faults. The rise takes about as long.
 const FAULT_INTERVAL_MAX_MS: u64 = 1_500;
-/// The longest time from the last of those faults until an operator tries to finish the upgrade.
+/// The longest time from the start of the load until an operator tries to finish the upgrade.
 const FINISH_DELAY_MAX_MS: u64 = 20_000;
 
 /// Starts all hosts, and leaves no fault behind. The cluster may not be ready yet.
@@ -61,7 +61,13 @@ pub(super) fn start(world: &mut World, seed: u64) {
         world.start(victim);
     }
     record(world, FaultStage::End);
-    world.finishes_upgrade_at = Some(world.now + random.random_range(0..FINISH_DELAY_MAX_MS));
+}
+
+/// Picks the time at which the upgrade is finished. A new cluster needs that too if it has formed
+/// without a report from every member.
+pub(super) fn schedule_finish(world: &mut World) {
+    let delay = world.random.random_range(0..FINISH_DELAY_MAX_MS);
+    world.finishes_upgrade_at = Some(world.now + delay);
 }
 
 /// Acts as an operator who repeats `trellis upgrade finish` on a random node until it has worked.

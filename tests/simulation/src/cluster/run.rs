@@ -254,6 +254,7 @@ fn run_phases(
         return abort_run(world, "the two shards have not joined");
     }
     let refusals = stranger::start(world, config.seed);
+    old_data::schedule_finish(world);
 
     if variant.has_deposed_leader {
         deposed_leader::run(world);
