@@ -34,6 +34,10 @@ def all_die(release: Release) -> None:
     release.wait_healthy()
 
 
+def scheduled_pods(release: Release) -> list[str]:
+    return [name for name, pod in release.pods().items() if "nodeName" in pod["spec"]]
+
+
 def volume_lost(release: Release) -> None:
     """Refused while another node is away. Then interrupted, repeated, and run for the next pod without a pause."""
     replace = procedure("k8s-replace-volume")
@@ -46,7 +50,8 @@ def volume_lost(release: Release) -> None:
         # The first pod is the one that could form a second cluster by mistake.
         first_pod = fill_in(replace, {"trellis-0": "trellis-1", "trellis-1": "trellis-0"})
         for script in (interrupted, replace, replace, first_pod):
-            wait("every pod to exist", lambda: (len(pods := release.pods()) == 3, list(pods)))
+            # The scheduler can wait for minutes for a claim that is deleted while it binds that claim.
+            wait("every pod to have a machine", lambda: (len(names := scheduled_pods(release)) == 3, names))
             terminal.run(script)
     release.wait_healthy()
     kept = [name for name, volume in release.volumes().items() if volume == before[name]]
