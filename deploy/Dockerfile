@@ -27,7 +27,7 @@ FROM scratch AS files
 COPY --from=build --chmod=644 /[tT][rH]* /
 COPY --chmod=644 LICENSE-APACHE LICENSE-MIT /
 
-# This base image provides the C and C++ libraries, CA certificates, and the user nonroot (65532).
+# This base image provides the C library, libgcc, CA certificates, and the user nonroot (65532).
 FROM gcr.io/distroless/cc-debian13:nonroot
 ARG VERSION=0.9.0
 ARG REVISION=unknown

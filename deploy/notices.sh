@@ -40,5 +40,7 @@ sed -e '/^trellis/d' -e 's/ (\*)$//' "$work/tree" | sort -u | while read -r name
 done
 printf "\n==== The Rust standard library: MIT OR Apache-2.0\nCopyright The Rust Project Contributors\n"
 mit
+printf "\n==== The GNU C++ Library: GPL-3.0-or-later WITH GCC-exception-3.1\nCopyright Free Software Foundation, Inc.\n"
+echo 'The exception lets programs that contain this library keep their own license: https://www.gnu.org/licenses/gcc-exception-3.1.html'
 printf "\n==== The dashboard's modules\n"
 cat crates/http/dashboard/vendor/LICENSES

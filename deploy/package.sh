@@ -55,8 +55,15 @@ install -m 755 deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm "
 # dpkg-shlibdeps lists the required libraries, and needs a source package's control file.
 mkdir "$work/debian"
 printf 'Source: trellis\n\nPackage: trellis\nArchitecture: any\n' >"$work/debian/control"
-needs=$(cd "$work" && dpkg-shlibdeps -O root/usr/bin/trellis 2>/dev/null | sed -n 's/^shlibs:Depends=//p')
-[ -n "$needs" ] || { say "package: dpkg-shlibdeps cannot list the libraries of $binary"; exit 1; }
+# The servers have the distribution's libraries, even if this machine prefers those of another compiler.
+libraries=/usr/lib/$(dpkg-architecture --query DEB_HOST_MULTIARCH)
+needs=$(cd "$work" && LC_ALL=C dpkg-shlibdeps -l"$libraries" -O root/usr/bin/trellis 2>shlibdeps.log | sed -n 's/^shlibs:Depends=//p')
+# A missing symbol is only a warning, although the binary would not start.
+if [ -z "$needs" ] || grep -q -e 'unresolvable reference' -e 'found in none' "$work/shlibdeps.log"; then
+    cat "$work/shlibdeps.log" >&2
+    say "package: $binary does not run with the libraries of this distribution"
+    exit 1
+fi
 cat >"$root/DEBIAN/control" <<CONTROL
 Package: trellis
 Version: $version

@@ -30,6 +30,21 @@ fn main() -> Result<()> {
     let directory = library.parent().context("the library has no directory")?;
     println!("cargo::rerun-if-changed={}", library.display());
     println!("cargo::rustc-link-search=native={}", directory.display());
+    if cargo_env("PROFILE")? == "release" {
+        link_libstdcxx_statically()?;
+    }
+    Ok(())
+}
+
+/// The compiler can be newer than the C++ library of the servers on which the binary runs.
+///
+/// `librocksdb-sys` passes `-lstdc++`. The linker takes the archive if it finds that first.
+fn link_libstdcxx_statically() -> Result<()> {
+    let directory = PathBuf::from(cargo_env("OUT_DIR")?);
+    let archive = source::find_compiler_file("libstdc++.a")?;
+    let script = format!("INPUT(\"{}\")\n", archive.display());
+    fs::write(directory.join("libstdc++.a"), script)?;
+    println!("cargo::rustc-link-search=native={}", directory.display());
     Ok(())
 }
 

@@ -209,3 +209,16 @@ fn units(files: &[PathBuf]) -> Result<Vec<String>> {
     units.push(unit);
     Ok(units)
 }
+
+/// Returns the path of a library that comes with the C++ compiler.
+pub(crate) fn find_compiler_file(name: &str) -> Result<PathBuf> {
+    let mut command = compiler()?.try_get_compiler()?.to_command();
+    let output = command.arg(format!("-print-file-name={name}")).output()?;
+    // For a missing file, the compiler prints the bare name.
+    let path = PathBuf::from(String::from_utf8(output.stdout)?.trim_end());
+    ensure!(
+        path.is_absolute(),
+        "the C++ compiler lacks {name}; install it (on Fedora, it is in libstdc++-static)"
+    );
+    Ok(path)
+}
