@@ -29,8 +29,8 @@ fn prepare_node(program: &Path) -> Nodes {
 }
 
 /// Upgrades a node from `program` to the current build, without finishing the upgrade, and saves it
-/// with `program`. Of its three jobs in `mail`, one is ready, one has failed, and one has failed and
-/// was dismissed.
+/// with `program`. Of its three jobs in `mail`, one is ready, one has failed, and one has failed
+/// and was dismissed.
 fn save(program: &Path, file: &Path) {
     let mut nodes = prepare_node(program);
     nodes.start_all();

@@ -6,7 +6,6 @@
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use trellis_checker::history::FaultStage;
 use trellis_queue::SERVING_LEVEL;
-use trellis_testkit::recording::Environment as _;
 
 use super::{fault::Fault, world::World};
 
@@ -68,21 +67,6 @@ pub(super) fn start(world: &mut World, seed: u64) {
 pub(super) fn schedule_finish(world: &mut World) {
     let delay = world.random.random_range(0..FINISH_DELAY_MAX_MS);
     world.finishes_upgrade_at = Some(world.now + delay);
-}
-
-/// Acts as an operator who repeats `trellis upgrade finish` on a random node until it has worked.
-pub(super) fn finish_upgrade(world: &mut World) {
-    if world.finishes_upgrade_at.is_some_and(|at| at <= world.now) && !is_finished(world) {
-        let host = world.random.random_range(0..world.hosts.len());
-        world.hosts[host].spawn(|node| async move {
-            // The node refuses while a member is down.
-            let _ = node.cluster().finish_upgrade().await;
-        });
-    }
-}
-
-pub(super) fn is_finished(world: &World) -> bool {
-    world.clients.environment.is_at_highest_level()
 }
 
 /// Waits until every running node is below the serving level, and gives `reason` for being unready.

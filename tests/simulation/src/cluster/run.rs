@@ -329,7 +329,7 @@ fn run_phases(
         scenarios.is_finished()
     });
     scenarios.abort();
-    if !world.run_until(RECOVERY_TIMEOUT_MS, |world| old_data::is_finished(world)) {
+    if !world.run_until(RECOVERY_TIMEOUT_MS, |world| world.is_at_highest_level()) {
         return abort_run(
             world,
             "the cluster does not reach the highest feature level",

@@ -24,6 +24,7 @@ use trellis_checker::history::{FaultStage, NodeEvent, Record};
 use trellis_cluster::FatalError;
 use trellis_node::NodeSettings;
 use trellis_queue::{FEATURE_LEVEL, SERVING_LEVEL};
+use trellis_testkit::recording::Environment as _;
 use trellis_types::Timestamp;
 
 use super::{
@@ -31,7 +32,6 @@ use super::{
     host::{self, DataDir, Host},
     logging,
     net::{CLIENT_HOST, CLIENT_HOST_NAME, HostId, Net},
-    old_data,
 };
 
 /// How often the nodes' pending state changes become durable (design 10.1).
@@ -322,7 +322,7 @@ impl World {
         if self.now.is_multiple_of(SAMPLE_INTERVAL_MS) {
             self.sample_nodes();
             self.invite_waiting_nodes();
-            old_data::finish_upgrade(self);
+            self.finish_upgrade();
         }
     }
 
@@ -342,6 +342,22 @@ impl World {
             self.tick();
         }
         condition(self)
+    }
+
+    /// Acts as an operator who repeats `trellis upgrade finish` on random nodes until it works.
+    fn finish_upgrade(&mut self) {
+        let is_due = self.finishes_upgrade_at.is_some_and(|at| at <= self.now);
+        if is_due && !self.is_at_highest_level() {
+            let host = self.random.random_range(0..self.hosts.len());
+            // The node refuses while a member is down.
+            self.hosts[host].spawn(|node| async move {
+                drop(node.cluster().finish_upgrade().await);
+            });
+        }
+    }
+
+    pub(super) fn is_at_highest_level(&self) -> bool {
+        self.clients.environment.is_at_highest_level()
     }
 
     /// Acts as an operator who repeats `trellis member add` for each added node until it has

@@ -44,7 +44,7 @@ pub trait Environment: Send + Sync + 'static {
     /// disagree about them by up to this many seconds more.
     const ZONE_DISAGREEMENT_S: Option<u32> = None;
 
-    /// Returns whether the cluster is known to have reached the highest feature level of this build.
+    /// Returns whether the cluster is known to be at the highest feature level of this build.
     fn is_at_highest_level(&self) -> bool {
         false
     }

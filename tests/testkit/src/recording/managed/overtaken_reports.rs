@@ -23,8 +23,8 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
     if context.number % 4 != 1 {
         return Ok(());
     }
-    // At a lower level, `apply` cannot tell the attempts apart. The reports are sent anyway, because
-    // nodes of both releases must apply them alike.
+    // At a lower level, `apply` cannot tell the attempts apart. The reports are sent anyway,
+    // because nodes of both releases must apply them alike.
     let has_guarantee = context.shared.environment.is_at_highest_level();
     // The name must be valid in SQS, which deletes the queue and its messages with one request.
     let tube = Tube {
