@@ -113,10 +113,11 @@ pub struct ReportQuery {
     /// For a beanstalkd worker: the value of `reserves` in `stats-job`, read right after the
     /// reserve.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[param(minimum = 1)]
+    #[param(minimum = 1, maximum = 4_294_967_295_i64)]
     pub attempt: Option<u32>,
     /// For an SQS worker: the `ReceiptHandle` with which it received the message.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[param(pattern = "^[0-9]{1,19}-[0-9]{1,9}(-[\\s\\S]*)?$")]
     pub receipt_handle: Option<String>,
 }
 

@@ -334,6 +334,10 @@ impl Precondition {
             let detail =
                 "If-None-Match supports only *, which creates the resource if it does not exist";
             return match if_none_match.as_bytes() {
+                b"*" if headers.contains_key(header::IF_MATCH) => Err(Problem::new(
+                    Code::Conflict,
+                    "If-Match and If-None-Match: * cannot both hold; send only one of them",
+                )),
                 b"*" => Ok(Self::Version(0)),
                 _ => Err(Problem::malformed("If-None-Match", detail)),
             };
@@ -354,5 +358,20 @@ impl Precondition {
         version
             .map(Self::Version)
             .map_err(|_| Problem::malformed("If-Match", detail))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn if_none_match_does_not_override_if_match() {
+        let headers = HeaderMap::from_iter([
+            (header::IF_NONE_MATCH, HeaderValue::from_static("*")),
+            (header::IF_MATCH, HeaderValue::from_static("\"3\"")),
+        ]);
+        let refusal = Precondition::decode(&headers).expect_err("a refusal");
+        assert_eq!(refusal.code(), Code::Conflict);
     }
 }
