@@ -39,8 +39,13 @@ def has_undecodable_attribute(value: object) -> bool:
     return any(has_undecodable_attribute(item) for item in value.values())
 
 
+def is_blank(body: object) -> bool:
+    """Whether `body` is raw whitespace. The API reads that as an omitted body, but Schemathesis expects a syntax error."""
+    return isinstance(body, bytes) and not body.strip(b" \t\n\f\r")
+
+
 def filter_case(_context: object, case: Any) -> bool:
-    return not exceeds_only_in_bytes(case.body) and not has_undecodable_attribute(case.body)
+    return not (exceeds_only_in_bytes(case.body) or has_undecodable_attribute(case.body) or is_blank(case.body))
 
 
 schemathesis.hook(filter_case)

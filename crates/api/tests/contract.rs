@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use trellis_api::{
-    Operation, Precondition, Request,
+    Code, Operation, Precondition, Request,
     fields::parse_json,
     routes::{self, OperationId, PatchQueue, ROUTES, openapi},
     settings::{ChangedPerKey, ChangedSettings, setting_names, settings_json, validate_settings},
@@ -70,6 +70,26 @@ fn a_request_survives_encoding_and_keeps_null_apart_from_absent() {
             (&queue, precondition)
         );
         assert_eq!(json!(decoded.body), json!(changes));
+    }
+}
+
+#[test]
+fn a_blank_body_counts_as_omitted_but_other_invalid_json_is_refused() {
+    let decode = |body: &'static str| {
+        let queue = TubeName::parse(b"mail").expect("a name");
+        let mut raw = PatchQueue::request(queue, ChangedSettings::default()).encode();
+        raw.body = body.into();
+        let (_, _, params) = routes::find(&raw).expect("a route");
+        let decoded = Request::<PatchQueue>::decode(&raw, &params);
+        decoded
+            .map(|request| json!(request.body))
+            .map_err(|problem| problem.code())
+    };
+    for blank in ["", "\t", " \r\n"] {
+        assert_eq!(decode(blank), Ok(json!({})), "{blank:?}");
+    }
+    for invalid in ["\0", "\x0b", " x ", "\t{", "{} {}"] {
+        assert_eq!(decode(invalid), Err(Code::Malformed), "{invalid:?}");
     }
 }
 
