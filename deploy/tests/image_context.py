@@ -3,6 +3,7 @@
 Usage: image_context.py DIRECTORY, which is replaced with a copy of the build context.
 """
 
+import os
 import shutil
 import subprocess
 import sys
@@ -29,7 +30,10 @@ def main(directory: Path) -> int:
         shutil.copy(ROOT / path, directory / path, follow_symlinks=False)
     # Not cargo.sh, which would add the features of the tests.
     command = ["cargo", "check", "--quiet", "--locked", "--package", "trellis", "--bin", "trellis"]
-    if subprocess.run(command, cwd=directory, check=False).returncode:
+    # Cargo hashes the wrapper's path into the names of the workspace's artifacts. Without one, the copy would replace the
+    # checkout's build scripts, and the next build would compile most crates again.
+    environment = os.environ | {"RUSTC_WORKSPACE_WRAPPER": "/usr/bin/nice"}
+    if subprocess.run(command, cwd=directory, env=environment, check=False).returncode:
         print(f"error: the server does not compile from the files that {DOCKERFILE}.dockerignore admits", file=sys.stderr)
         return 1
     print(f"image: the server compiles from the {len(files)} files of the build context")
