@@ -46,7 +46,7 @@ impl SectorHeader {
 
     /// Verifies `sector` and returns its header, or `None` if it is all zeros, as in a new segment.
     pub(super) fn read(sector: &[u8; SECTOR_BYTES]) -> Result<Option<Self>, DamagedSectorError> {
-        if sector[..HEADER_BYTES] == [0; HEADER_BYTES] && sector.iter().all(|byte| *byte == 0) {
+        if *sector == [0; SECTOR_BYTES] {
             return Ok(None);
         }
         let [crc, attempt, low, high, index, sector_count] =
