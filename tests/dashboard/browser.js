@@ -4,7 +4,8 @@ const { chromium } = require('playwright-core');
 /** Returns the path of Chromium: $CHROMIUM, or the first known name on the PATH. */
 function installed() {
   if (process.env.CHROMIUM) return process.env.CHROMIUM;
-  const names = ['chromium', 'chromium-browser', 'google-chrome'];
+  // The headless shell has no address bar, which the full browser renders anew for every test.
+  const names = ['chromium-headless-shell', 'chromium', 'chromium-browser', 'google-chrome'];
   const found = execFileSync('sh', ['-c', `for name in ${names.join(' ')}; do command -v $name && exit; done; true`]);
   const path = found.toString().trim();
   if (!path) throw new Error(`there is no browser: install chromium, or say in CHROMIUM where it is`);

@@ -115,8 +115,9 @@ missing_packages() {
             missing_tools php=php-cli ruby=ruby go=golang-go mvn=maven jq=jq
             for package in php-pda-pheanstalk php-symfony-beanstalkd-messenger ruby-beaneater; do installed $package || echo $package; done
             missing_if_available php-laravel-framework
+            if grep -qx ID=debian /etc/os-release; then browser=chromium-headless-shell; else browser=chromium; fi
             # Ubuntu's package only points to a snap, so another browser is as good (CHROMIUM says where it is).
-            [ -n "${CHROMIUM:-}" ] || has google-chrome || missing_tools chromium=chromium
+            [ -n "${CHROMIUM:-}" ] || has google-chrome || missing_tools "$browser=$browser"
             ;;
         frameworks)
             missing_tools supervisord=supervisor
