@@ -85,7 +85,7 @@ fn a_blank_body_counts_as_omitted_but_other_invalid_json_is_refused() {
             .map(|request| json!(request.body))
             .map_err(|problem| problem.code())
     };
-    for blank in ["", "\t", " \r\n"] {
+    for blank in ["", "\t", "\x0c", " \r\n"] {
         assert_eq!(decode(blank), Ok(json!({})), "{blank:?}");
     }
     for invalid in ["\0", "\x0b", " x ", "\t{", "{} {}"] {
