@@ -39,6 +39,15 @@ mod own_user {
     fn as_the_nodes_user_no_command_loses_jobs() {
         check_all(situation::SAME_USER);
     }
+
+    mod nightly {
+        use super::*;
+
+        #[test]
+        fn with_tls_no_command_loses_jobs() {
+            check_all(situation::WITH_TLS);
+        }
+    }
 }
 
 mod another_user {

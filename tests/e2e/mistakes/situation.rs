@@ -39,19 +39,10 @@ pub(super) enum Situation {
 
 /// The slowest come first.
 pub(super) const SAME_USER: &[Situation] = &[
-    Serving,
-    ServingTls,
-    AllStopped,
-    OneStopped,
-    OneStoppedTls,
-    Recovered,
-    Degraded,
-    AllEmpty,
-    OneEmpty,
-    OneEmptyTls,
-    Sharded,
-    ShardedTls,
+    Serving, AllStopped, OneStopped, Recovered, Degraded, AllEmpty, OneEmpty, Sharded,
 ];
+
+pub(super) const WITH_TLS: &[Situation] = &[ServingTls, OneStoppedTls, OneEmptyTls, ShardedTls];
 
 pub(super) const OTHER_USER: &[Situation] = &[GroupMember, Root, RootOnEmpty, UnrelatedUser];
 

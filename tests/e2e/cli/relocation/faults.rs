@@ -601,17 +601,17 @@ fn check_seeds(seeds: RangeInclusive<u64>) {
 }
 
 #[test]
-fn seed_1_loses_no_job_when_the_command_is_killed() {
-    check_seeds(1..=1);
-}
-
-#[test]
 fn seed_2_loses_no_job_when_a_node_is_killed() {
     check_seeds(2..=2);
 }
 
 mod nightly {
     use super::*;
+
+    #[test]
+    fn seed_1_loses_no_job_when_the_command_is_killed() {
+        check_seeds(1..=1);
+    }
 
     #[test]
     fn seeds_3_to_8_lose_no_job() {

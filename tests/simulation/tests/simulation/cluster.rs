@@ -171,17 +171,6 @@ mod long {
     }
 
     #[test]
-    fn seed_8_pauses_a_follower() {
-        Run::passing(8).assert_had(PAUSES);
-    }
-
-    /// This seed also covers a run that uses no managed queues.
-    #[test]
-    fn seed_10_slows_all_disks() {
-        Run::passing(10).assert_had(ALL_DISKS_SLOW);
-    }
-
-    #[test]
     fn seed_14_slows_one_disk() {
         Run::passing(14).assert_had(SLOW_DISK);
     }
@@ -194,11 +183,6 @@ mod long {
     #[test]
     fn shards_seed_10_freezes_shard_0() {
         assert_outage_stays_in_its_shard(10, FREEZE);
-    }
-
-    #[test]
-    fn shards_seed_7_takes_the_majority_of_shard_1() {
-        assert_outage_stays_in_its_shard(7, SHARD_WITHOUT_MAJORITY);
     }
 }
 
@@ -222,6 +206,17 @@ mod nightly {
     use super::*;
 
     #[test]
+    fn seed_8_pauses_a_follower() {
+        Run::passing(8).assert_had(PAUSES);
+    }
+
+    /// This seed also covers a run that uses no managed queues.
+    #[test]
+    fn seed_10_slows_all_disks() {
+        Run::passing(10).assert_had(ALL_DISKS_SLOW);
+    }
+
+    #[test]
     fn seed_12_has_five_nodes_and_loses_large_packets() {
         let run = Run::passing(12);
         run.assert_had_five_nodes();
@@ -233,6 +228,11 @@ mod nightly {
         let run = Run::passing(17);
         run.assert_had_five_nodes();
         run.assert_judged_a_schedule();
+    }
+
+    #[test]
+    fn shards_seed_7_takes_the_majority_of_shard_1() {
+        assert_outage_stays_in_its_shard(7, SHARD_WITHOUT_MAJORITY);
     }
 }
 
