@@ -21,7 +21,7 @@ proxy:
   enabled: true
   revision: 1
 
-# The HTTP API and SQS. Their clients need a token.
+# The HTTP API, which also receives the workers' error reports, and SQS. Their clients need a token.
 api: {enabled: false}
 accessSecret: trellis-access
 
