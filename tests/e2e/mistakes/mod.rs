@@ -37,7 +37,11 @@ mod own_user {
 
     #[test]
     fn as_the_nodes_user_no_command_loses_jobs() {
-        check_all(situation::SAME_USER);
+        check_all(
+            situation::SAME_USER
+                .iter()
+                .filter(|situation| !situation.has_tls()),
+        );
     }
 
     mod nightly {
@@ -45,7 +49,11 @@ mod own_user {
 
         #[test]
         fn with_tls_no_command_loses_jobs() {
-            check_all(situation::WITH_TLS);
+            check_all(
+                situation::SAME_USER
+                    .iter()
+                    .filter(|situation| situation.has_tls()),
+            );
         }
     }
 }
@@ -63,8 +71,8 @@ mod another_user {
     }
 }
 
-fn check_all(situations: &[Situation]) {
-    let mut situations = situations.to_vec();
+fn check_all(situations: impl IntoIterator<Item = &'static Situation>) {
+    let mut situations: Vec<Situation> = situations.into_iter().copied().collect();
     if let Ok(name) = env::var("TRELLIS_SITUATION") {
         situations.retain(|situation| format!("{situation:?}") == name);
         assert!(!situations.is_empty(), "this test has no situation {name}");

@@ -39,10 +39,19 @@ pub(super) enum Situation {
 
 /// The slowest come first.
 pub(super) const SAME_USER: &[Situation] = &[
-    Serving, AllStopped, OneStopped, Recovered, Degraded, AllEmpty, OneEmpty, Sharded,
+    Serving,
+    ServingTls,
+    AllStopped,
+    OneStopped,
+    OneStoppedTls,
+    Recovered,
+    Degraded,
+    AllEmpty,
+    OneEmpty,
+    OneEmptyTls,
+    Sharded,
+    ShardedTls,
 ];
-
-pub(super) const WITH_TLS: &[Situation] = &[ServingTls, OneStoppedTls, OneEmptyTls, ShardedTls];
 
 pub(super) const OTHER_USER: &[Situation] = &[GroupMember, Root, RootOnEmpty, UnrelatedUser];
 
