@@ -20,10 +20,10 @@ export TRELLIS_TOKEN=secret
 php artisan queue:flush
 php artisan mail:send nobody
 php artisan queue:work --once
-wait_for 'report with 1 rows and no token'
+wait_for 'report?attempt=1 with 1 rows and no token'
 
 # After a timeout, the worker kills itself.
 touch hold-slow
 php artisan dispatch slow
 php artisan queue:work --timeout=1 --max-jobs=1 || test $? = 137
-wait_for 'report with 2 rows and no token'
+wait_for 'report?attempt=1 with 2 rows and no token'
