@@ -31,7 +31,8 @@ def main(directory: Path) -> int:
     # Not cargo.sh, which would add the features of the tests.
     command = ["cargo", "check", "--quiet", "--locked", "--package", "trellis", "--bin", "trellis"]
     # Cargo hashes the wrapper's path into the names of the workspace's artifacts. Without one, the copy would replace the
-    # checkout's build scripts, and the next build would compile most crates again.
+    # checkout's build scripts, and the next build would compile most crates again. `nice` only serves as a program
+    # that runs its arguments. It must differ from the wrapper of `xtask seeded-bugs`, which builds another copy.
     environment = os.environ | {"RUSTC_WORKSPACE_WRAPPER": "/usr/bin/nice"}
     if subprocess.run(command, cwd=directory, env=environment, check=False).returncode:
         print(f"error: the server does not compile from the files that {DOCKERFILE}.dockerignore admits", file=sys.stderr)
