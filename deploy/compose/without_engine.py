@@ -58,7 +58,8 @@ class Compose:
         etc.mkdir(parents=True, exist_ok=True)
         (etc / "resolv.conf").write_text(f"nameserver {OWN}\n")
         if name == "names":
-            sh("ip", "-n", space, "link", "add", "eth0", "type", "bridge")
+            # Without a MAC address of its own, the bridge could change it when a service is added.
+            sh("ip", "-n", space, "link", "add", "eth0", "address", "02:00:00:00:00:01", "type", "bridge")
         else:
             sh("ip", "-n", bridge, "link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", space)
             sh("ip", "-n", bridge, "link", "set", name, "master", "eth0", "up")

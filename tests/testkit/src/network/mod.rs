@@ -42,6 +42,10 @@ const PREFIX: &str = "tr";
 /// The last byte of the root namespace's address on the bridge.
 const ROOT_HOST: u8 = 254;
 
+/// A bridge without a MAC address of its own takes the lowest of its ports. A new host could then
+/// cut the others off from the root namespace until their ARP entries expire.
+const BRIDGE_MAC: &str = "02:00:00:00:00:01";
+
 /// A bridge and the hosts that are attached to it. Dropping it removes them all.
 #[derive(Debug)]
 pub struct Network {
@@ -77,6 +81,7 @@ impl Network {
         };
         let bridge = network.bridge();
         ip(&["link", "add", &bridge, "type", "bridge"])?;
+        ip(&["link", "set", &bridge, "address", BRIDGE_MAC])?;
         network.add_root_address(ROOT_HOST)?;
         ip(&["link", "set", &bridge, "up"])?;
         Ok(network)
@@ -277,5 +282,28 @@ fn remove_stale_networks() {
     for namespace in names(&["netns", "list"], 0) {
         let _ = ip(&["netns", "del", &namespace]);
         let _ = fs::remove_dir_all(Path::new("/etc/netns").join(namespace));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bridge_keeps_its_mac_address_when_a_port_has_a_lower_one() -> io::Result<()> {
+        let network = Network::create()?;
+        let path = format!("/sys/class/net/{}/address", network.bridge());
+        network.add_host(1)?;
+        let before = fs::read_to_string(&path)?;
+        network.add_host(2)?;
+        ip(&[
+            "link",
+            "set",
+            &network.veth(2),
+            "address",
+            "00:00:00:00:00:01",
+        ])?;
+        assert_eq!(fs::read_to_string(&path)?, before);
+        Ok(())
     }
 }

@@ -19,6 +19,7 @@ fi
 mount --bind trellis /run/bin/trellis
 cp "$(dirname "$0")"/stand-ins/* /run/bin
 
-ip link add name site type bridge
+# Without a MAC address of its own, the bridge could change it when a machine is added.
+ip link add name site address 02:00:00:00:00:01 type bridge
 ip address add 10.0.0.100/16 dev site
 ip link set site up
