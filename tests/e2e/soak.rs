@@ -346,6 +346,8 @@ fn a_wall_clock_step_neither_shortens_nor_extends_timers() {
             ("FAKETIME_TIMESTAMP_FILE", clock(node).display().to_string()),
             ("FAKETIME_NO_CACHE", "1".to_owned()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+            // Otherwise timed waits end at once, and the background threads of jemalloc spin.
+            ("FAKETIME_FORCE_MONOTONIC_FIX", "0".to_owned()),
         ]
         .map(|(name, value)| (name.to_owned(), value))
         .into()

@@ -48,6 +48,8 @@ impl FakeClock {
             ("FAKETIME_TIMESTAMP_FILE", &file),
             ("FAKETIME_NO_CACHE", "1"),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+            // Otherwise timed waits end at once, and the background threads of jemalloc spin.
+            ("FAKETIME_FORCE_MONOTONIC_FIX", "0"),
         ]
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .into()

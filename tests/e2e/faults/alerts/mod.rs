@@ -253,6 +253,8 @@ impl Site {
                 ("LD_PRELOAD", library.clone()),
                 ("FAKETIME", format!("+{}", self.skipped_s)),
                 ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+                // Otherwise timed waits end at once, and the background threads of jemalloc spin.
+                ("FAKETIME_FORCE_MONOTONIC_FIX", "0".to_owned()),
             ]
             .map(|(name, value)| (name.to_owned(), value))
             .into();
