@@ -2,9 +2,8 @@
 //! runs them; see `Cargo.toml`.
 
 use std::{
-    env, fs, io,
+    fs, io,
     net::{SocketAddr, TcpStream},
-    path::Path,
     thread,
     time::{Duration, Instant},
 };
@@ -14,7 +13,7 @@ use trellis_testkit::{
     Client, Roles,
     admin::status,
     network::NamespaceCluster,
-    process::{Cluster, Timers, trellis_binary},
+    process::{Cluster, FakeClock, Timers, trellis_binary},
     wait_until,
 };
 use trellis_types::{JobId, Priority, Seconds, TubeName};
@@ -320,53 +319,31 @@ fn resident_bytes(cluster: &Cluster, node: u16) -> io::Result<u64> {
 /// time. Its monotonic clock is unaffected.
 #[test]
 fn a_wall_clock_step_neither_shortens_nor_extends_timers() {
-    // Debian installs libraries in a directory per architecture.
-    let library = format!(
-        "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
-        env::consts::ARCH
-    );
     assert!(
         NamespaceCluster::is_supported(),
         "network namespaces require root"
     );
-    assert!(
-        Path::new(&library).exists(),
-        "{library} is installed (tests/run soak installs it)"
-    );
     let binary = trellis_binary().expect("the binary was built");
     let dir = tempfile::tempdir().expect("a directory");
-    let clock = |node: u8| dir.path().join(format!("clock-{node}"));
-    let set_clock = |node: u8, step: &str| fs::write(clock(node), step).expect("written");
-    for node in 0..3 {
-        set_clock(node, "+0");
-    }
-    let network = NamespaceCluster::start_with(&binary, 3, |node| {
-        [
-            ("LD_PRELOAD", library.clone()),
-            ("FAKETIME_TIMESTAMP_FILE", clock(node).display().to_string()),
-            ("FAKETIME_NO_CACHE", "1".to_owned()),
-            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-            // Otherwise timed waits end at once, and the background threads of jemalloc spin.
-            ("FAKETIME_FORCE_MONOTONIC_FIX", "0".to_owned()),
-        ]
-        .map(|(name, value)| (name.to_owned(), value))
-        .into()
-    })
-    .expect("a cluster");
+    let clocks = [0, 1, 2]
+        .map(|node| FakeClock::new(dir.path().join(format!("clock-{node}"))).expect("a clock"));
+    let network =
+        NamespaceCluster::start_with(&binary, 3, |node| clocks[usize::from(node)].env_variables())
+            .expect("a cluster");
     let all: Vec<_> = (0..3u8)
         .map(|node| (u16::from(node), network.address(node)))
         .collect();
     let roles = Roles::discover_among(&all);
     let address = network.address(roles.followers[0] as u8);
 
-    for step in ["+3600", "-3600", "+0"] {
-        let name = step.trim_start_matches(['+', '-']);
+    for step in [3600_i64, -3600, 0] {
+        let name = step.abs();
         let timer = [
             PendingTimer::delay(address, &tube(&format!("delayed-{name}"))),
             PendingTimer::ttr(address, &tube(&format!("held-{name}"))),
             PendingTimer::pause(address, &tube(&format!("paused-{name}"))),
         ];
-        set_clock(roles.leader as u8, step);
+        clocks[usize::from(roles.leader)].set(step).expect("set");
         // Wait for all three timers concurrently.
         let waiters = timer.map(|timer| thread::spawn(move || timer.wait_for_expiry()));
         for waiter in waiters {

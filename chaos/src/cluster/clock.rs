@@ -7,9 +7,9 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use trellis_testkit::admin::http_request;
+use trellis_testkit::{admin::http_request, process::FakeClock};
 
-use super::{Cluster, fake_clock::FakeClock, node_name, wait_until};
+use super::{Cluster, node_name, wait_until};
 
 impl Cluster {
     /// Sets the node's wall clock `offset_s` seconds ahead of the real time, or behind it if
@@ -55,7 +55,7 @@ impl Cluster {
             .clocks
             .get(node)
             .context("this scenario has no clocks")?;
-        clock.set(offset_s)
+        Ok(clock.set(offset_s)?)
     }
 }
 

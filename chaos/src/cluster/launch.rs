@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use trellis_chaos_disk::Mount;
 use trellis_testkit::{
     network::Network,
-    process::{LaunchConfig, NodeProcess, free_base_port},
+    process::{FakeClock, LaunchConfig, NodeProcess, free_base_port},
     recording::ApiConfig,
 };
 
@@ -15,7 +15,6 @@ use super::{
     Cluster, READY_TIMEOUT,
     admin::create_token,
     balancer::Balancer,
-    fake_clock::FakeClock,
     links::Links,
     setup::{LoopbackSetup, Programs, Setup},
     topology::{

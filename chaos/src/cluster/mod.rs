@@ -18,7 +18,6 @@ mod balancer;
 mod clock;
 mod exit_kinds;
 mod exits;
-mod fake_clock;
 mod groups;
 mod launch;
 mod links;
@@ -43,7 +42,7 @@ use trellis_chaos_disk::Mount;
 use trellis_checker::history::{BALANCER, FaultStage, Nanos, NodeEvent};
 use trellis_testkit::{
     network::Network,
-    process::NodeProcess,
+    process::{FakeClock, NodeProcess},
     recording::{NodeAddress, Recording},
 };
 
@@ -61,7 +60,6 @@ pub use wait::wait_until;
 use crate::result::FaultRecord;
 use balancer::Balancer;
 use exit_kinds::Exit;
-use fake_clock::FakeClock;
 use links::Links;
 use topology::{BALANCER_HOST, GroupSize, PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET};
 use volume::Volume;

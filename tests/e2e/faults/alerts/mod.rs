@@ -6,12 +6,12 @@
 
 mod prometheus;
 
-use std::{env, fs, net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use serde_json::{Value, json};
 use trellis_testkit::{
     Client, poll_until,
-    process::{KillOnDrop, Nodes, Timers, clean_command, temporary_dir, trellis_binary},
+    process::{FakeClock, KillOnDrop, Nodes, Timers, clean_command, temporary_dir, trellis_binary},
     user::user_at,
     wait_until,
 };
@@ -21,7 +21,7 @@ use trellis_wire::beanstalk::{Reply, Request};
 use self::prometheus::{Case, Scrape, assert_alerts};
 
 const NODES: usize = 3;
-const DAY_S: u64 = 86_400;
+const DAY_S: i64 = 86_400;
 /// Longer than any rule about a queue's status waits.
 const SITUATION_MINUTES: usize = 17;
 /// Longer than `TrellisNoTolerance` waits, and shorter than `TrellisNodeNotReady` does.
@@ -65,7 +65,7 @@ struct Site {
     /// The HTTP API of the first node.
     api: SocketAddr,
     /// How far the nodes' wall clocks are ahead.
-    skipped_s: u64,
+    skipped_s: i64,
     minutes: Vec<Scrape>,
 }
 
@@ -239,25 +239,14 @@ impl Site {
     }
 
     /// Restarts all nodes with the wall clock that they would have after `seconds`.
-    fn skip(&mut self, seconds: u64) {
-        let architecture = env::consts::ARCH;
-        let library = format!("/usr/lib/{architecture}-linux-gnu/faketime/libfaketimeMT.so.1");
-        assert!(
-            fs::exists(&library).unwrap_or(false),
-            "{library} is installed (tests/run test-nightly installs it)"
-        );
+    fn skip(&mut self, seconds: i64) {
         self.skipped_s += seconds;
         for node in 0..NODES {
             self.nodes.kill(node);
-            self.nodes.launch(node).variables = [
-                ("LD_PRELOAD", library.clone()),
-                ("FAKETIME", format!("+{}", self.skipped_s)),
-                ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-                // Otherwise timed waits end at once, and the background threads of jemalloc spin.
-                ("FAKETIME_FORCE_MONOTONIC_FIX", "0".to_owned()),
-            ]
-            .map(|(name, value)| (name.to_owned(), value))
-            .into();
+            let offset_file = self.nodes.data_dir(node).with_extension("clock");
+            let clock = FakeClock::new(offset_file).expect("a clock");
+            clock.set(self.skipped_s).expect("the clock is set");
+            self.nodes.launch(node).variables = clock.env_variables();
         }
         self.nodes.start_all();
     }

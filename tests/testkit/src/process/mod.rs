@@ -3,6 +3,7 @@
 mod binary;
 mod cluster;
 mod copy_dir;
+mod fake_clock;
 mod freeze;
 mod kill_on_drop;
 mod node;
@@ -16,6 +17,7 @@ mod timers;
 pub use binary::trellis_binary;
 pub use cluster::{Cluster, ClusterBuilder};
 use copy_dir::copy_dir;
+pub use fake_clock::FakeClock;
 use freeze::freeze;
 pub use kill_on_drop::KillOnDrop;
 pub use node::{LaunchConfig, NodeProcess};
