@@ -140,7 +140,12 @@ mod long {
 
     #[test]
     fn seed_2_narrows_the_leaders_link() {
-        Run::passing(2).assert_had(NARROW_LINK);
+        let run = Run::passing(2);
+        run.assert_had(NARROW_LINK);
+        // The seeded bugs of orphaned reservations need a worker that takes one over.
+        let coverage = run.outcome().verdict.expect("a verdict").coverage;
+        let (takeovers, _) = coverage.excused["takeover"];
+        assert!(takeovers > 0, "{}", run.output);
     }
 
     /// This seed also starts at an earlier feature level.
