@@ -39,6 +39,19 @@ pub(super) enum Failure {
 /// How long a node stays frozen, slow or cut off. This exceeds the node lease.
 const OUTAGE: Duration = Duration::from_secs(20);
 
+/// Starts three nodes that can notice `failure`.
+fn start_nodes(failure: Failure) -> Nodes {
+    let mut nodes = Nodes::prepare(3, &trellis_binary().expect("a binary"));
+    if failure == Failure::SlowFollower {
+        // This is the server's default. Under nextest, the timers tolerate the follower's pauses.
+        for node in 0..3 {
+            nodes.launch(node).flags = vec!["--set".to_owned(), "slow_node_ms=100".to_owned()];
+        }
+    }
+    nodes.start_all();
+    nodes
+}
+
 /// Returns the counts as of [`IN_TRANSIT_TIME_MAX`] after a failure that has just happened. Puts
 /// that start meanwhile do not count as sent, because the failed node cannot have stored them.
 fn count_in_transit(programs: &Programs) -> Report {
@@ -140,7 +153,7 @@ fn addresses(nodes: &Nodes) -> Vec<SocketAddr> {
 }
 
 pub(super) fn check_failure_with_proxy(failure: Failure, load: Load) {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = start_nodes(failure);
     let title = format!("{failure:?}");
     check_with_proxy(&title, addresses(&nodes), load, |programs, _| {
         drop(cause(failure, &mut nodes, programs))
@@ -167,7 +180,7 @@ pub(super) fn check_proxy_restarts(load: Load) {
 /// stuck. Repeated and failed jobs are allowed only where the failure explains them.
 pub(super) fn check(failure: Failure, load: Load) {
     let workers = load.workers;
-    let mut nodes = Nodes::start(3);
+    let mut nodes = start_nodes(failure);
     let balancer = Balancer::shipped(&nodes);
     let applications = frameworks(Protocol::Beanstalk, balancer.address, load);
     let mut programs = Programs::start(applications.clone(), load);
