@@ -2,11 +2,9 @@
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use rand::rngs::StdRng;
-use trellis_chaos::{
-    Cluster, InjectedFault, NemesisKind, OneShotNemesis, READY_TIMEOUT, restart, wait_until,
-};
+use trellis_chaos::{Cluster, InjectedFault, NemesisKind, OneShotNemesis, READY_TIMEOUT, restart};
 use trellis_testkit::Release;
 
 use crate::current_binary;
@@ -65,26 +63,10 @@ impl OneShotNemesis for Rollouts {
                     switch_binary(cluster, node, binary)?;
                 }
             }
-            check_old_peers(cluster, &current)?;
         }
         let observation = "all nodes were ready after each restart";
         Ok(InjectedFault::new(cluster.all_members(), observation))
     }
-}
-
-/// Waits until each upgraded node reports peers without a secret exactly if there are any.
-fn check_old_peers(cluster: &mut Cluster, current: &Path) -> Result<()> {
-    let mut upgraded = cluster.all_members();
-    upgraded.retain(|node| cluster.node(*node).launch.binary == current);
-    let is_mixed = upgraded.len() < cluster.all_members().len();
-    for node in upgraded {
-        wait_until(READY_TIMEOUT, "the status names the old nodes", || {
-            let status = cluster.status(node)?;
-            ensure!(status["old_peers"].is_array() == is_mixed, "{status}");
-            Ok(())
-        })?;
-    }
-    Ok(())
 }
 
 fn switch_binary(cluster: &mut Cluster, node: usize, binary: &Path) -> Result<()> {

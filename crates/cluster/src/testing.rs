@@ -46,6 +46,18 @@ impl MemoryIdentity {
             record: Mutex::new(self.record.lock().clone()),
         }
     }
+
+    /// Returns a copy without the fields that a data directory of release 0.8.0 lacks.
+    pub fn copy_as_of_0_8(&self) -> Self {
+        Self {
+            record: Mutex::new(IdentityRecord {
+                has_run_without_peers: false,
+                secret: None,
+                known_peers: Vec::new(),
+                ..self.record.lock().clone()
+            }),
+        }
+    }
 }
 
 impl Identity for MemoryIdentity {

@@ -76,7 +76,8 @@ impl Eq for Fingerprint {}
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownPeer {
     pub node: NodeId,
-    /// `None` for a node that runs 0.8.0, which has no secret.
+    /// `None` for a member that is known only from a data directory without secrets. Any secret is
+    /// accepted for it until its fingerprint is found.
     pub fingerprint: Option<Fingerprint>,
     /// The peer address at which the node was found or is listed.
     pub address: String,

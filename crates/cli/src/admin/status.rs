@@ -54,7 +54,6 @@ const STATUS_SECTIONS: [&[&str]; 4] = [
         "changes",
         "peer_tls",
         "peer_tls_next",
-        "old_peers",
     ],
     &[
         "last_log",

@@ -6,12 +6,10 @@
 //! admitted when they move. Where a connection comes from is never considered.
 //!
 //! `table` decides what is expected and who is admitted, and `state` shares the result. `search`
-//! dials, `store` keeps the result on disk, and `guard` holds or refuses unknown callers.
-//! `old_peers` has everything that exists only for peers that run 0.8.0. See design 12.2 and
-//! ADR 0057.
+//! dials, `store` keeps the result on disk, and `guard` holds or refuses unknown callers. See
+//! design 12.2 and ADR 0057.
 
 pub(crate) mod guard;
-pub(crate) mod old_peers;
 pub(crate) mod search;
 pub(crate) mod state;
 pub(crate) mod store;

@@ -15,7 +15,6 @@ use trellis_rpc::{ClusterId, Fingerprint, KnownPeer, pb};
 use trellis_types::NodeId;
 
 use super::{
-    old_peers,
     store::save,
     table::{LocalView, Reply},
 };
@@ -40,8 +39,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often every address is dialed, so that the nodes that other shards have removed are dropped.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long a named node stays admitted without becoming a member or a shard.
-const NAME_TTL: Duration = Duration::from_secs(24 * 3600);
+/// How long a named node stays admitted without becoming a member or a shard, and a member without
+/// a known fingerprint.
+const PROVISIONAL_TTL: Duration = Duration::from_hours(24);
 
 /// Why the task has woken up.
 enum Wakeup {
@@ -76,7 +76,7 @@ pub(crate) async fn search_for_peers(context: Arc<ClusterContext>) {
         }
 
         let view = local_view(&context);
-        let have_names_expired = time::since(*admission.named_at.lock()) > NAME_TTL;
+        let has_expired = time::since(*admission.named_at.lock()) > PROVISIONAL_TTL;
         admission.update(|table| {
             for (address, reply) in results {
                 awaited.remove(&address);
@@ -84,8 +84,8 @@ pub(crate) async fn search_for_peers(context: Arc<ClusterContext>) {
                     table.record(&address, &reply, &view);
                 }
             }
-            if have_names_expired {
-                table.forget_names();
+            if has_expired {
+                table.end_provisional();
             }
             table.prune(&view);
         });
@@ -162,7 +162,11 @@ pub(crate) async fn trust(context: &ClusterContext, address: &str) -> Result<Str
         ));
     }
     let name = reply.name.clone();
-    let reply = decode(reply);
+    let reply = decode(reply).ok_or_else(|| {
+        AdminError::permanent(format!(
+            "{name} at {address} has no secret, because its release is too old; upgrade it first"
+        ))
+    })?;
     let view = local_view(context);
     *admission.named_at.lock() = time::now();
     admission.update(|table| {
@@ -185,7 +189,7 @@ pub(crate) async fn trust(context: &ClusterContext, address: &str) -> Result<Str
 
 /// Returns `address` with its reply. An address without one is dialed again when it is needed.
 async fn identify(context: &ClusterContext, address: String) -> (String, Option<Reply>) {
-    let reply = hello(context, &address).await.ok().map(decode);
+    let reply = hello(context, &address).await.ok().and_then(decode);
     (address, reply)
 }
 
@@ -199,21 +203,18 @@ pub(crate) async fn hello(
     peer_client::hello(peers, NodeId::default(), address, HELLO_TIMEOUT, request).await
 }
 
-fn decode(reply: pb::HelloReply) -> Reply {
+/// Returns `None` for a reply without a fingerprint, which can admit nobody.
+fn decode(reply: pb::HelloReply) -> Option<Reply> {
     let membership = reply.membership.map(Membership::from).unwrap_or_default();
-    let fingerprint = Fingerprint::from_bytes(&reply.fingerprint);
-    let known = match fingerprint {
-        Some(_) => reply.known_peers.into_iter().map(KnownPeer::from).collect(),
-        None => old_peers::assume_old(&membership),
-    };
     let members = membership.members.into_values();
-    Reply {
+    let known = reply.known_peers.into_iter().map(KnownPeer::from);
+    Some(Reply {
         node: NodeId(reply.from),
         cluster: reply.cluster.as_deref().and_then(decode_cluster_id),
-        fingerprint,
+        fingerprint: Fingerprint::from_bytes(&reply.fingerprint)?,
         members: members.map(|member| (member.id, member.address)).collect(),
-        known,
-    }
+        known: known.filter(|peer| peer.fingerprint.is_some()).collect(),
+    })
 }
 
 fn local_view(context: &ClusterContext) -> LocalView {

@@ -16,7 +16,7 @@ use trellis_rpc::{
 };
 use trellis_types::NodeId;
 
-use super::{old_peers, table::PeerTable};
+use super::table::PeerTable;
 use crate::storage::IdentityRecord;
 
 /// This node's secret, and the nodes that it admits.
@@ -74,10 +74,13 @@ impl AdmissionState {
         if !self.is_enforced || caller.fingerprint == Some(self.fingerprint) {
             return true;
         }
+        let Some(fingerprint) = caller.fingerprint else {
+            return false;
+        };
         let known = self.known.borrow();
         known
             .get(&caller.node)
-            .is_some_and(|peer| old_peers::is_old(peer) || peer.fingerprint == caller.fingerprint)
+            .is_some_and(|peer| peer.fingerprint.is_none_or(|found| found == fingerprint))
     }
 
     /// Has the addresses dialed at which a node of `cluster` may be found. The cluster must be this

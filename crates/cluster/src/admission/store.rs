@@ -6,7 +6,6 @@ use tracing::warn;
 use trellis_consensus::Membership;
 use trellis_rpc::KnownPeer;
 
-use super::old_peers;
 use crate::{BootError, ClusterContext, IdentityChange};
 
 /// Loads the admitted nodes, and stores the secret if it is new. This must precede the first call
@@ -17,15 +16,32 @@ pub async fn load_admission(
 ) -> Result<(), BootError> {
     if context.admission.is_enforced {
         let stored = context.identity.get();
-        let peers = match stored.secret {
+        let mut peers = match stored.secret {
             Some(_) => stored.known_peers,
-            None => old_peers::assume_old(membership),
+            None => members_without_fingerprints(membership),
         };
-        let others = peers.into_iter().filter(|peer| peer.node != context.id());
-        let peers = others.map(|peer| (peer.node, peer)).collect();
+        peers.retain(|peer| {
+            let is_member = membership.members.contains_key(&peer.node);
+            peer.node != context.id() && (is_member || peer.fingerprint.is_some())
+        });
+        let peers = peers.into_iter().map(|peer| (peer.node, peer)).collect();
         context.admission.update(|table| table.peers = peers);
     }
     save(context).await.map_err(BootError::Identity)
+}
+
+/// Returns the admitted nodes of a directory that was written before nodes had secrets. Its members
+/// may have moved to addresses that this node cannot dial until they have announced them.
+fn members_without_fingerprints(membership: &Membership) -> Vec<KnownPeer> {
+    let members = membership.members.values();
+    members
+        .map(|member| KnownPeer {
+            node: member.id,
+            fingerprint: None,
+            address: member.address.clone(),
+            is_named: false,
+        })
+        .collect()
 }
 
 /// Stores the admitted nodes whenever they change. This is a task of its own, so that a slow disk

@@ -5,8 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use trellis_rpc::{ClusterId, Fingerprint, KnownPeer};
 use trellis_types::NodeId;
 
-use super::old_peers;
-
 /// What this node's own configuration and log say about other nodes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LocalView {
@@ -37,10 +35,11 @@ impl LocalView {
 pub(super) struct Reply {
     pub node: NodeId,
     pub cluster: Option<ClusterId>,
-    pub fingerprint: Option<Fingerprint>,
+    pub fingerprint: Fingerprint,
     /// The address of each member of its cluster.
     pub members: BTreeMap<NodeId, String>,
-    /// The members that it admits, and the nodes that an operator has named to it.
+    /// The members that it admits, and the nodes that an operator has named to it. Each has a
+    /// fingerprint.
     pub known: Vec<KnownPeer>,
 }
 
@@ -81,12 +80,10 @@ impl PeerTable {
             unresolved.remove(&peer.address);
         }
         for (node, address) in &view.members {
-            if *node != view.node && !self.peers.contains_key(node) {
+            let fingerprint = self.peers.get(node).and_then(|peer| peer.fingerprint);
+            if *node != view.node && fingerprint.is_none() {
                 unresolved.insert(address);
             }
-        }
-        for peer in self.peers.values().filter(|peer| old_peers::is_old(peer)) {
-            unresolved.insert(view.members.get(&peer.node).unwrap_or(&peer.address));
         }
         unresolved.into_iter().cloned().collect()
     }
@@ -115,8 +112,10 @@ impl PeerTable {
         }
     }
 
-    /// Ends the admission of the named nodes that have not become members or shards.
-    pub(super) fn forget_names(&mut self) {
+    /// Ends the provisional admissions: of the named nodes that have not become members or shards,
+    /// and of the members whose fingerprints are still unknown.
+    pub(super) fn end_provisional(&mut self) {
+        self.peers.retain(|_, peer| peer.fingerprint.is_some());
         for peer in self.peers.values_mut() {
             peer.is_named = false;
         }
@@ -160,11 +159,11 @@ impl PeerTable {
     fn admit(&mut self, address: &str, reply: &Reply, view: &LocalView) {
         let peer = self.peers.entry(reply.node).or_insert_with(|| KnownPeer {
             node: reply.node,
-            fingerprint: reply.fingerprint,
+            fingerprint: None,
             address: address.to_owned(),
             is_named: false,
         });
-        peer.fingerprint = reply.fingerprint;
+        peer.fingerprint = Some(reply.fingerprint);
         // A node that responds under two names keeps the first, or each search would cause a write.
         let at_stored_address = self.replies.get(&peer.address);
         if at_stored_address.is_none_or(|found| found.node != reply.node) {
@@ -177,12 +176,13 @@ impl PeerTable {
                 None if is_own_cluster && other.is_named => &other.address,
                 None => continue,
             };
-            self.peers.entry(other.node).or_insert_with(|| KnownPeer {
+            let peer = self.peers.entry(other.node).or_insert_with(|| KnownPeer {
                 node: other.node,
-                fingerprint: other.fingerprint,
+                fingerprint: None,
                 address: address.clone(),
                 is_named: false,
             });
+            peer.fingerprint = peer.fingerprint.or(other.fingerprint);
         }
     }
 

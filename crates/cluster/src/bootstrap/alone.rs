@@ -28,7 +28,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     has_several_members: bool,
-    /// `None` for a release that does not report it, which ranks below any number.
+    /// `None` for a node that has not started Raft yet, which ranks below any number.
     total_jobs: Option<u64>,
     name: Reverse<String>,
     node: NodeId,

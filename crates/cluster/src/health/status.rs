@@ -17,9 +17,9 @@ use super::{
     tls,
 };
 use crate::{
-    ClusterContext, DiskSpace, admission::old_peers, assessment::current, bootstrap::replacement,
-    lifecycle::Stage, maintenance::capacity::CapacityLimits, membership::activity,
-    timeouts::STATUS_REPORT_AGE_MAX, upgrade::progress::upgrade_status,
+    ClusterContext, DiskSpace, assessment::current, bootstrap::replacement, lifecycle::Stage,
+    maintenance::capacity::CapacityLimits, membership::activity, timeouts::STATUS_REPORT_AGE_MAX,
+    upgrade::progress::upgrade_status,
 };
 
 /// The status of a node and its view of the cluster. Both people and programs read it, and later
@@ -126,9 +126,6 @@ pub struct Status {
     pub peer_tls: &'static str,
     /// The next step toward `required` on all nodes, or the error that prevents it.
     pub peer_tls_next: Option<String>,
-    /// The nodes that are admitted without a secret, because they were last known to run 0.8.0.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub old_peers: Vec<String>,
     /// Whether the cluster can lose a node, and its warnings.
     pub assessment: Assessment,
     /// All members, including this node.
@@ -246,7 +243,6 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
     let data_plane = context.data_plane.get();
     let incarnation = data_plane.and_then(|data_plane| data_plane.incarnation());
     let health = health(context);
-    let old_peers = old_peers::names(&context.admission.known.borrow(), &membership);
     Status {
         node: own_id.to_string(),
         name: context.name().to_owned(),
@@ -324,7 +320,6 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
             .and_then(|(report, _)| report.disk.if_known()),
         peer_tls: context.peers.tls_status().mode.as_str(),
         peer_tls_next: tls::next_step(context),
-        old_peers,
         assessment: current::get(context),
         members: members.collect(),
     }

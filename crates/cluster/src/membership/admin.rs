@@ -182,9 +182,8 @@ async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
         .ok_or_else(|| AdminError::retryable("this node is not bound to a cluster"))?;
     let describe = |error| invitation_error(context, address, error);
     let invitee = hello(context, address).await.map_err(describe)?;
-    // A node with a log refuses the invitation, with a better reason. A node of 0.8.0 does not tell
-    // its address, so only `add_learner` can check it.
-    if !invitee.has_log && !invitee.address.is_empty() {
+    // A node with a log refuses the invitation, with a better reason.
+    if !invitee.has_log {
         let candidate = Member {
             id: NodeId(invitee.from),
             name: invitee.name,

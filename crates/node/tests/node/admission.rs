@@ -4,16 +4,19 @@ use std::{collections::BTreeSet, fs, io, net::SocketAddr, sync::Arc, time::Durat
 
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    runtime::Runtime,
+    time::{Instant, sleep},
+};
 use tonic::{Request, client::Grpc};
 use tonic_prost::ProstCodec;
-use trellis_cluster::{DiskThreshold, Identity as _, MemberSettings};
+use trellis_cluster::{DiskThreshold, Identity as _, IdentityChange, MemberSettings};
 use trellis_consensus::ConsensusSettings;
-use trellis_harness::{WAIT_TIMEOUT, nodes::Cluster};
+use trellis_harness::{Timers, WAIT_TIMEOUT, nodes::Cluster};
 use trellis_node::{BootParts, Environment, Node, NodeSettings, boot_with};
 use trellis_rpc::{
-    ChannelKind, Identity, Incoming, Network, NodeSecret, PeerChannel, PeerStream, Peers,
-    SharedIdentity, TcpNetwork, is_not_admitted,
+    ChannelKind, Identity, Incoming, KnownPeer, Network, NodeSecret, PeerChannel, PeerStream,
+    Peers, SharedIdentity, TcpNetwork, is_not_admitted,
     pb::{self, link_client::LinkClient, peer_client::PeerClient},
 };
 use trellis_types::limits;
@@ -194,6 +197,67 @@ async fn only_the_open_methods_answer_without_a_members_secret() {
         let secret = hosts.dir(from).identity.get().secret;
         assert!(!is_refused(channel(&hosts, from, to, secret), "Link/Probe").await);
     }
+}
+
+/// Returns the stopped members `n1` and `n2`, which have stored no secret. Both have new addresses.
+fn moved_members_without_secrets() -> Cluster {
+    let mut hosts = Cluster::with_timers(&["n1"], Timers::Production);
+    hosts.add_joining_host("n2", &["n1"]);
+    hosts.start_all();
+    hosts.wait_ready(&["n1", "n2"]);
+    hosts.kill_all();
+    for name in ["n1", "n2"] {
+        let identity = hosts.dir(name).identity.copy_as_of_0_8();
+        hosts.restore_identity(name, identity);
+        hosts.move_listener(name);
+        hosts.advertise_listener(name);
+    }
+    hosts
+}
+
+/// `n1` lists no other node, so it learns the address of `n2` only by admitting it.
+#[test]
+fn members_without_stored_secrets_find_each_other_at_new_addresses() {
+    let mut hosts = moved_members_without_secrets();
+    // The first start stores a secret, and the second must still admit the member.
+    Runtime::new().expect("a runtime").block_on(async {
+        let _first = start(&hosts, "n1", &[]).await;
+        assert!(hosts.dir("n1").identity.get().secret.is_some());
+        assert!(is_refused(channel(&hosts, "n2", "n1", None), "Link/Probe").await);
+    });
+    let (log, state) = hosts.copy_storage("n1");
+    hosts.restore_storage("n1", log, state);
+
+    Runtime::new().expect("a runtime").block_on(async {
+        let first = start(&hosts, "n1", &[]).await;
+        let second = start(&hosts, "n2", &["n1"]).await;
+        wait_ready(&first).await;
+        wait_ready(&second).await;
+        for (from, to) in [("n1", "n2"), ("n2", "n1")] {
+            let impostor = channel(&hosts, from, to, Some(NodeSecret([7; 32])));
+            wait_until(&first, async || {
+                is_refused(impostor.clone(), "Link/Probe").await
+            })
+            .await;
+        }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stored_peer_without_a_fingerprint_is_not_admitted_unless_it_is_a_member() {
+    let hosts = Cluster::new(&["n1", "other"]);
+    let peer = KnownPeer {
+        node: hosts.dir("other").identity.get().node,
+        fingerprint: None,
+        address: "other.peers:1".to_owned(),
+        is_named: true,
+    };
+    let admission = IdentityChange::Admission(NodeSecret([1; 32]), vec![peer]);
+    let identity = &hosts.dir("n1").identity;
+    identity.update(admission).expect("a stored identity");
+
+    let _first = start(&hosts, "n1", &[]).await;
+    assert_eq!(identity.get().known_peers, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,6 +13,7 @@ use std::{
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use tokio::time::{sleep, timeout};
+use trellis_cluster::Identity as _;
 use trellis_queue::FEATURE_LEVEL;
 use trellis_rpc::{
     BootId, ChannelKind, ClusterId, Identity, NodeSecret, PeerChannel, Peers, SharedIdentity,
@@ -37,14 +38,17 @@ const ATTEMPT_INTERVAL: Duration = Duration::from_secs(3);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts the stranger, and returns the number of its calls that were refused so far. It first
-/// waits until no node is admitted without a secret, as all are after a start on old data.
+/// waits until the nodes have found each other's fingerprints, which old data lacks.
 pub(super) fn start(world: &mut World, seed: u64) -> Arc<AtomicU64> {
     let is_closed = world.run_until(RECOVERY_TIMEOUT_MS, |world| {
-        let mut statuses = world.hosts.iter().map(|host| host.status());
-        statuses.all(|status| status.is_some_and(|status| status.old_peers.is_empty()))
+        world.hosts.iter().all(|host| {
+            let stored = host.dir.identity.get();
+            let mut peers = stored.known_peers.iter();
+            stored.secret.is_some() && peers.all(|peer| peer.fingerprint.is_some())
+        })
     });
     if !is_closed {
-        world.abort("a node still admits a peer without a secret");
+        world.abort("a node has not found the fingerprint of a member");
     }
     let refusals = Arc::new(AtomicU64::new(0));
     let mut stranger = Stranger {

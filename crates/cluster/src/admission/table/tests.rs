@@ -18,10 +18,14 @@ fn addresses(nodes: &[u8]) -> BTreeMap<NodeId, String> {
     pairs.collect()
 }
 
+fn fingerprint(node: u8) -> Fingerprint {
+    NodeSecret([node; 32]).fingerprint()
+}
+
 fn known(node: u8) -> KnownPeer {
     KnownPeer {
         node: id(node),
-        fingerprint: Some(NodeSecret([node; 32]).fingerprint()),
+        fingerprint: Some(fingerprint(node)),
         address: address(node),
         is_named: false,
     }
@@ -43,7 +47,7 @@ fn reply(node: u8, cluster: ClusterId, members: &[u8]) -> Reply {
     Reply {
         node: id(node),
         cluster: Some(cluster),
-        fingerprint: known(node).fingerprint,
+        fingerprint: fingerprint(node),
         members: addresses(members),
         known: members.iter().copied().map(known).collect(),
     }
@@ -73,16 +77,50 @@ fn only_a_node_itself_changes_its_fingerprint() {
     let mut table = PeerTable::default();
     table.record(&address(2), &reply(2, OURS, &[1, 2, 3]), &view);
     assert!(table.unresolved(&view).is_empty());
-    let rolled_back = Reply {
-        fingerprint: None,
+    let with_new_secret = Reply {
+        fingerprint: fingerprint(9),
         ..reply(3, OURS, &[1, 2, 3])
     };
-    table.record(&address(3), &rolled_back, &view);
+    table.record(&address(3), &with_new_secret, &view);
     table.record(&address(2), &reply(2, OURS, &[1, 2, 3]), &view);
-    assert_eq!(table.unresolved(&view), BTreeSet::from([address(3)]));
+    assert_eq!(table.peers[&id(3)].fingerprint, Some(fingerprint(9)));
+}
 
-    table.record(&address(3), &reply(3, OURS, &[1, 2, 3]), &view);
+/// The table of node 1 after a start on a directory without secrets.
+fn table_without_fingerprints() -> PeerTable {
+    let mut table = PeerTable::default();
+    for node in [2, 3] {
+        let peer = KnownPeer {
+            fingerprint: None,
+            ..known(node)
+        };
+        table.peers.insert(id(node), peer);
+    }
+    table
+}
+
+#[test]
+fn a_missing_fingerprint_is_taken_from_any_member() {
+    let view = view();
+    let mut table = table_without_fingerprints();
+    let both = BTreeSet::from([address(2), address(3)]);
+    assert_eq!(table.unresolved(&view), both);
+
+    table.record(&address(2), &reply(2, OURS, &[1, 2, 3]), &view);
     assert_eq!(table.peers[&id(3)], known(3));
+    assert!(table.unresolved(&view).is_empty());
+}
+
+#[test]
+fn a_member_without_a_fingerprint_is_admitted_only_provisionally() {
+    let view = view();
+    let mut table = table_without_fingerprints();
+    table.record(&address(2), &reply(2, OURS, &[1, 2]), &view);
+    assert_eq!(admitted(&mut table, &view), [2, 3]);
+
+    table.end_provisional();
+    assert_eq!(admitted(&mut table, &view), [2]);
+    assert_eq!(table.unresolved(&view), BTreeSet::from([address(3)]));
 }
 
 #[test]

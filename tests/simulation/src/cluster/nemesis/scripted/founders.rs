@@ -7,7 +7,7 @@ use trellis_checker::{
     history::{Body, Call, Reply},
     workload::Profile,
 };
-use trellis_cluster::{Identity as _, IdentityChange, testing::MemoryIdentity};
+use trellis_cluster::Identity as _;
 use trellis_testkit::recording::request_once;
 use trellis_types::{Priority, Seconds};
 
@@ -141,18 +141,6 @@ fn wait_until_refusing(world: &mut World, expected: &[usize]) {
     });
 }
 
-/// Removes what 0.8.0 does not record from the identity of a host without a process.
-fn make_identity_old(world: &mut World, host: usize) {
-    let record = world.hosts[host].dir.identity.get();
-    let old = MemoryIdentity::new(record.node);
-    let bind = IdentityChange::Bind(record.cluster.expect("a cluster"));
-    old.update(bind).expect("an unbound node");
-    for _ in 0..record.epoch.0 {
-        old.update(IdentityChange::NextEpoch).expect("an epoch");
-    }
-    world.hosts[host].dir.identity = Arc::new(old);
-}
-
 /// Three machines run alone, and then get the full list. Only the second has had a job.
 pub fn of_nodes_that_first_ran_alone_only_one_accepts_puts() {
     trellis_consensus::run_blocking_inline();
@@ -186,9 +174,10 @@ pub fn of_nodes_that_first_ran_alone_only_one_accepts_puts() {
     world.start(1);
     wait_until_refusing(&mut world, &[0, 2]);
 
-    // An upgrade stops no puts either.
+    // An upgrade from data without the record stops no puts either.
     world.kill(2, true, 0);
-    make_identity_old(&mut world, 2);
+    let identity = &mut world.hosts[2].dir.identity;
+    *identity = Arc::new(identity.copy_as_of_0_8());
     world.start(2);
     wait_until_refusing(&mut world, &[0]);
     wait_for(&mut world, |world| {
