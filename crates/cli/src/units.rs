@@ -112,6 +112,11 @@ pub(crate) fn size(text: &str) -> Result<Limit<u64>, String> {
     or_unlimited(text, bytes)
 }
 
+/// Parses a duration in seconds or `unlimited`.
+pub(crate) fn time_limit(text: &str) -> Result<Limit<u32>, String> {
+    or_unlimited(text, seconds)
+}
+
 /// Refuses a short period without a unit. It is for settings that discard data when the period
 /// ends, where `7` must not silently mean seven seconds.
 pub(crate) fn require_unit(text: &str) -> Result<(), String> {
@@ -130,9 +135,9 @@ pub(crate) fn period(text: &str) -> Result<u32, String> {
 }
 
 /// Parses a [`period`] or `unlimited`.
-pub(crate) fn age(text: &str) -> Result<Limit<u32>, String> {
+pub(crate) fn retention_period(text: &str) -> Result<Limit<u32>, String> {
     require_unit(text)?;
-    or_unlimited(text, seconds)
+    time_limit(text)
 }
 
 /// Parses a [`period`] of history, or `off`.
@@ -227,9 +232,9 @@ mod tests {
     #[test]
     fn limits_and_rates_accept_unlimited() {
         assert_eq!(json!(limit("unlimited").expect("a limit")), Value::Null);
-        assert_eq!(json!(age("7d").expect("an age")), json!(604_800));
+        assert_eq!(json!(time_limit("7d").expect("a time")), json!(604_800));
         assert_eq!(limit("5000000000"), Ok(Some(5_000_000_000)));
-        assert!(limit("7d").is_err() && limit("none").is_err() && age("none").is_err());
+        assert!(limit("7d").is_err() && limit("none").is_err() && time_limit("none").is_err());
         let hourly = json!({ "starts": 500, "per_s": 3_600 });
         for text in ["500/h", "500/1h", "500/3600", "500 / hour", "500/60min"] {
             assert_eq!(json!(rate(text).expect("a rate")), hourly);

@@ -14,7 +14,7 @@ use crate::{
     output::{format_duration, json::format_nested},
     preflight::parse_body,
     sqs_attributes,
-    units::{Limit, age, bytes, history_period, limit, period, rate, seconds, size},
+    units::{Limit, bytes, history_period, limit, period, rate, retention_period, seconds, size},
 };
 
 /// The number of retry delays listed before the ellipsis.
@@ -52,7 +52,7 @@ pub struct SettingsArgs {
     #[arg(long, alias = "visibility-timeout", value_name = "TIME", value_parser = seconds)]
     processing_timeout: Option<u32>,
     /// Discard messages that wait longer than this, such as 2h or 7d. Default: `unlimited`.
-    #[arg(long, value_name = "TIME", value_parser = age)]
+    #[arg(long, value_name = "TIME", value_parser = retention_period)]
     retention: Option<Limit<u32>>,
     /// Maximum number of messages, above which sends are refused. Default: `unlimited`.
     #[arg(long, value_name = "N", value_parser = limit)]

@@ -34,7 +34,7 @@ use crate::{
     args::ApiArgs,
     client::{Client, ClientError},
     exit::{Exit, Failure},
-    units::{Limit, age},
+    units::{Limit, time_limit},
 };
 use retry::{MissingQueue, call_with_retries};
 use script::{Outcome, Script};
@@ -69,7 +69,7 @@ pub struct WorkerArgs {
     concurrency: u16,
     /// Time after which a command counts as failed and gets SIGTERM, followed by SIGKILL after 5
     /// seconds. 0 means no limit.
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = age)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = time_limit)]
     time_limit: Limit<u32>,
     /// Name of this worker in `queues workers` and in history. Default: HOSTNAME:PID.
     #[arg(long, value_parser = worker_name)]

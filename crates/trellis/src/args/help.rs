@@ -146,6 +146,8 @@ fn accepts(command: &Command, long: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
@@ -214,6 +216,27 @@ mod tests {
             command.get_subcommands().for_each(check);
         }
         check(&command());
+    }
+
+    #[test]
+    fn only_the_periods_that_discard_data_need_a_unit() {
+        fn collect(command: &Command, refusing: &mut BTreeSet<String>) {
+            for argument in command.get_arguments() {
+                let parser = argument.get_value_parser().clone();
+                let alone = Command::new("test").arg(clap::Arg::new("value").value_parser(parser));
+                let accepts = |value| alone.clone().try_get_matches_from(["test", value]).is_ok();
+                if accepts("20s") && !accepts("20") {
+                    refusing.insert(argument.get_id().to_string());
+                }
+            }
+            for subcommand in command.get_subcommands() {
+                collect(subcommand, refusing);
+            }
+        }
+        let mut refusing = BTreeSet::new();
+        collect(&command(), &mut refusing);
+        let expected = ["failed_history", "history", "retention"];
+        assert_eq!(Vec::from_iter(refusing), expected);
     }
 
     #[test]
