@@ -15,16 +15,17 @@ fn a_configuration_and_an_access_file_may_be_utf_16() {
     let shell = Shell::new();
     let access = shell.path("access.toml");
     shell.ok("token create ann --rights admin --file access.toml");
-    save_as_utf16(&access, &fs::read_to_string(&access).expect("the file"));
+    let entry = fs::read_to_string(&access).expect("the file");
+    save_as_utf16(&access, &entry);
     let settings = format!("name = 'first'\nadmin_access = '{}'\n", access.display());
     save_as_utf16(&shell.path("trellis.toml"), &settings);
     shell
         .ok("config check --config trellis.toml")
         .expect_exit(0, "first is valid");
 
-    let before = fs::read(&access).expect("the file");
     shell.ok("token create bob --rights read --file access.toml");
-    assert!(fs::read(&access).expect("the file").starts_with(&before));
+    let saved = fs::read_to_string(&access).expect("UTF-8");
+    assert!(saved.starts_with(&entry.replace('\n', "\r\n")), "{saved}");
     let listed = shell.ok("token list --file access.toml").out;
     assert!(listed.contains("ann") && listed.contains("bob"), "{listed}");
     shell.ok("config check --config trellis.toml");

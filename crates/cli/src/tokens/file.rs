@@ -1,4 +1,4 @@
-//! Reads an access file, and adds and removes entries.
+//! Reads and rewrites an access file.
 
 use std::{fmt::Display, fs::File, io, ops::Range, os::unix::fs::FileExt as _, path::Path};
 
@@ -57,53 +57,29 @@ impl<'a> TokenFile<'a> {
     }
 }
 
-/// Appends `addition` to an access file whose text is `existing`, in the file's own encoding.
+/// Replaces the contents of an access file, in UTF-8.
 ///
-/// No existing byte changes, so a power loss cannot damage an earlier entry. Renaming a new file
-/// over it would be as safe, but a container that mounts the file would never see a change again.
-pub fn append(file: &File, existing: &str, addition: &str) -> io::Result<()> {
-    check_size(existing.len() + addition.len())?;
-    let end = file.metadata()?.len();
-    let mut start = [0; 2];
-    if end >= 2 {
-        file.read_exact_at(&mut start, 0)?;
-    }
-    if let Err(error) = file.write_all_at(&encode(addition, start), end) {
-        // Half an entry, as on a full disk, would make the whole file invalid.
-        file.set_len(end)?;
-        return Err(error);
-    }
-    file.sync_all()
-}
-
-/// Encodes `text` for a file that begins with the bytes `start`.
-fn encode(text: &str, start: [u8; 2]) -> Vec<u8> {
-    match start {
-        [0xff, 0xfe] => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        [0xfe, 0xff] => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        _ => text.as_bytes().to_vec(),
-    }
-}
-
-fn check_size(bytes: usize) -> io::Result<()> {
-    if bytes > text::FILE_BYTES_MAX {
+/// The file is rewritten in place, which keeps its owner and mode. If a new file were renamed over
+/// it, a container that mounts the file would never see a change again.
+pub fn rewrite(file: &File, text: &str) -> io::Result<()> {
+    if text.len() > text::FILE_BYTES_MAX {
         return Err(io::Error::other(format!(
             "it would exceed the limit of {} bytes",
             text::FILE_BYTES_MAX
         )));
     }
-    Ok(())
-}
-
-/// Replaces the contents of an access file, in UTF-8. The file is rewritten in place, which keeps
-/// its owner and mode, and is visible in containers that mount it.
-fn rewrite(file: &File, text: &str) -> io::Result<()> {
-    check_size(text.len())?;
     // The new text is padded to the old length, so that the file is valid even if it is read before
     // the truncation.
-    let padding = file.metadata()?.len().saturating_sub(text.len() as u64);
-    let padded = text.to_owned() + &"\n".repeat(padding as usize);
-    file.write_all_at(padded.as_bytes(), 0)?;
+    let old_length = file.metadata()?.len();
+    let mut padded = text.as_bytes().to_vec();
+    padded.resize(text.len().max(old_length as usize), b'\n');
+    let (overwritten, appended) = padded.split_at(old_length as usize);
+    // The file grows first, so that a full disk leaves it unchanged.
+    if let Err(error) = file.write_all_at(appended, old_length) {
+        file.set_len(old_length)?;
+        return Err(error);
+    }
+    file.write_all_at(overwritten, 0)?;
     file.set_len(text.len() as u64)?;
     file.sync_all()
 }

@@ -2,7 +2,7 @@
 
 mod file;
 
-pub use file::append as append_to_file;
+pub use file::rewrite as rewrite_file;
 
 use std::path::Path;
 

@@ -89,8 +89,8 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Appends `entry` to an access file, if the result is valid. The file keeps its comments,
-/// encoding, owner and mode. A new file is private, because it reveals the secrets of SQS keys.
+/// Appends `entry` to an access file, if the result is valid. The file keeps its comments, owner
+/// and mode. A new file is private, because it reveals the secrets of SQS keys.
 fn append(path: &Path, entry: &str) -> Result<(), Failure> {
     let file_name = path.display();
     let to_failure =
@@ -111,8 +111,8 @@ fn append(path: &Path, entry: &str) -> Result<(), Failure> {
         text if text.ends_with('\n') => "\n",
         _ => "\n\n",
     };
-    let addition = format!("{separator}{entry}");
-    AccessFile::check(&format!("{existing}{addition}"))
+    let contents = format!("{existing}{separator}{entry}");
+    AccessFile::check(&contents)
         .map_err(|reason| Failure::new(Exit::Usage, format!("{file_name}{reason}")))?;
-    tokens::append_to_file(&file, &existing, &addition).map_err(to_failure)
+    tokens::rewrite_file(&file, &contents).map_err(to_failure)
 }
