@@ -227,34 +227,25 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
     });
   }
 
-  for (const [release, jobs, requests] of /** @type {const} */ ([
-    ['current', 101, 2],
-    ['old', 3, 1 + 3],
-  ])) {
-    browserTest(
-      `${jobs} dropped jobs of the ${release} release are sent again in ${requests} requests`,
-      async (page) => {
-        const path = `/queues/f-batch-${release}`;
-        await callApi('PUT', path, { max_retries: 0, exhausted: 'drop', history_s: 3_600 });
-        for (const max of [jobs - 1, 1]) {
-          await callApi('POST', `${path}/messages`, { messages: Array.from({ length: max }, (_, body) => ({ body })) });
-          const { messages } = await callApi('POST', `${path}/pull`, { max });
-          const fail = messages.map((/** @type {any} */ { lease_id: lease }) => ({ lease_id: lease }));
-          await callApi('POST', `${path}/settle`, { fail });
-        }
-        let count = 0;
-        await page.route('**/resend', (route) => {
-          count += 1;
-          if (release === 'current' || !route.request().url().endsWith(`${path}/resend`)) return route.continue();
-          return route.fulfill({ status: 404, json: { status: 404, code: 'route_not_found', title: 'Not found' } });
-        });
-        await page.goto(`${nodes[0]}/#${path}/search`);
-        for (const name of ['Send the dropped matches again…', 'Send again']) await button(page, name).click();
-        await page.getByRole('dialog', { name: `Sent ${jobs} jobs again` }).waitFor();
-        assert.deepEqual([count, (await callApi('GET', path)).ready], [requests, jobs]);
-      },
-    );
-  }
+  browserTest('101 dropped jobs are sent again in 2 requests', async (page) => {
+    const path = '/queues/f-batch';
+    await callApi('PUT', path, { max_retries: 0, exhausted: 'drop', history_s: 3_600 });
+    for (const max of [100, 1]) {
+      await callApi('POST', `${path}/messages`, { messages: Array.from({ length: max }, (_, body) => ({ body })) });
+      const { messages } = await callApi('POST', `${path}/pull`, { max });
+      const fail = messages.map((/** @type {any} */ { lease_id: lease }) => ({ lease_id: lease }));
+      await callApi('POST', `${path}/settle`, { fail });
+    }
+    let count = 0;
+    await page.route('**/resend', (route) => {
+      count += 1;
+      return route.continue();
+    });
+    await page.goto(`${nodes[0]}/#${path}/search`);
+    for (const name of ['Send the dropped matches again…', 'Send again']) await button(page, name).click();
+    await page.getByRole('dialog', { name: 'Sent 101 jobs again' }).waitFor();
+    assert.deepEqual([count, (await callApi('GET', path)).ready], [2, 101]);
+  });
 
   browserTest('a bulk action explains why it misses a job that was found by its decoded arguments', async (page) => {
     await putJob('f-decoded', laravelJob('Ship', '816280'));

@@ -10,8 +10,6 @@ use utoipa::ToSchema;
 
 use crate::phrases;
 
-/// The start of the advice for HTTP clients that a node of 0.8.0 appends to `queue_not_found`.
-const CREATE_HINT: &str = "; PUT /v1/queues/";
 /// The reason of `queue_not_found` if the state machine reports it, which does not name the queue.
 const UNNAMED_QUEUE: &str = "the queue does not exist";
 
@@ -220,7 +218,7 @@ impl Problem {
     /// Returns the name of the queue if the problem is that it does not exist, so that a client can
     /// add advice that suits its users. The name is empty if the server has not given it.
     pub fn missing_queue(&self) -> Option<&str> {
-        match self.reason() {
+        match self.detail() {
             _ if self.code() != Code::QueueNotFound => None,
             UNNAMED_QUEUE => Some(""),
             reason => {
@@ -261,7 +259,7 @@ impl Problem {
 
     /// Names the queue if the problem says only that one does not exist, and `name` is not empty.
     pub fn with_queue_name(self, name: &str) -> Self {
-        if self.reason() == UNNAMED_QUEUE && self.field().is_none() && !name.is_empty() {
+        if self.detail() == UNNAMED_QUEUE && self.field().is_none() && !name.is_empty() {
             Self::no_queue(name)
         } else {
             self
@@ -330,11 +328,6 @@ impl Problem {
     /// The error code.
     pub fn code(&self) -> Code {
         self.0.code
-    }
-
-    /// The detail without the advice for HTTP clients that a node of 0.8.0 adds.
-    pub fn reason(&self) -> &str {
-        self.detail().split(CREATE_HINT).next().unwrap_or_default()
     }
 
     /// The explanation for people.
@@ -436,17 +429,15 @@ mod tests {
 
     #[test]
     fn a_missing_queue_is_recognized_without_advice_for_one_interface() {
-        let old = r#"queue "a;b" does not exist; PUT /v1/queues/a;b creates it"#;
         for (problem, name) in [
             (Problem::no_queue("a;b"), Some("a;b")),
-            (Problem::new(Code::QueueNotFound, old), Some("a;b")),
             (QueueError::NoQueue.into(), Some("")),
             (QueueError::NoDeadLetterQueue.into(), None),
             (QueueError::WrongGroup.into(), None),
             (Problem::plain_tube("a"), None),
         ] {
             assert_eq!(problem.missing_queue(), name, "{problem}");
-            assert!(problem.detail() == old || !problem.detail().contains("/v1/"));
+            assert!(!problem.detail().contains("/v1/"));
         }
     }
 

@@ -94,8 +94,7 @@ pub struct FailureReport {
     )]
     #[schema(required = false)]
     pub will_retry: bool,
-    /// Like the query parameter `attempt`. Prefer that, because releases before 0.9.0 refuse this
-    /// field.
+    /// Like the query parameter `attempt`.
     #[serde(
         default,
         deserialize_with = "integer",
@@ -105,8 +104,7 @@ pub struct FailureReport {
     pub attempt: Option<u32>,
 }
 
-/// Names the attempt that has failed. Without a parameter, that is the job's latest one. Releases
-/// before 0.9.0 ignore the query, but pass it on to another shard, unlike an unknown header.
+/// Names the attempt that has failed. Without a parameter, that is the job's latest one.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct ReportQuery {

@@ -15,7 +15,7 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from './ui.js';
 
 /**
  * @typedef {object} Condition
- * @property {number | '*'} [version] The subject must still have this version. With `*`, it must still exist.
+ * @property {number} [version] The subject must still have this version.
  * @property {boolean} [isNew] The subject must not exist yet.
  * @property {string} [key] An idempotency key that other tabs share.
  */
@@ -84,7 +84,7 @@ async function send(lost, ...[method, path, { version, isNew, key, ...options } 
   const content = JSON.stringify([method, path, options.json, options.text]);
   const headers = {
     'idempotency-key': key ?? lost.get(content) ?? idempotencyKey(),
-    ...(version !== undefined && { 'if-match': version === '*' ? '*' : `"${version}"` }),
+    ...(version !== undefined && { 'if-match': `"${version}"` }),
     ...(isNew && { 'if-none-match': '*' }),
   };
   try {

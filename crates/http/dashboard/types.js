@@ -159,7 +159,7 @@
 /**
  * @typedef {object} Schedule
  * @property {string} name
- * @property {number} [version]
+ * @property {number} version
  * @property {string} [cron]
  * @property {string} [zone]
  * @property {string} [at]

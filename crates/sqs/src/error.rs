@@ -129,7 +129,7 @@ impl Error {
                 Kind::InternalFailure,
                 "the request may have taken effect: retry it".to_owned(),
             ),
-            Self::Service(problem) => (Kind::of_problem(&problem), problem.reason().to_owned()),
+            Self::Service(problem) => (Kind::of_problem(&problem), problem.detail().to_owned()),
         };
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
         (kind, message)
@@ -188,7 +188,7 @@ impl From<Problem> for Error {
         // A missing dead-letter queue is an invalid parameter. `QueueDoesNotExist` would refer to
         // the request's own queue.
         match (problem.code(), problem.field()) {
-            (Code::QueueNotFound, Some("dead_letter_queue")) => invalid(problem.reason()),
+            (Code::QueueNotFound, Some("dead_letter_queue")) => invalid(problem.detail()),
             _ => Self::Service(problem),
         }
     }

@@ -379,5 +379,5 @@ fn translate(action: Option<Action>, problem: Problem) -> Error {
         (Code::TooLarge, Some(SendMessageBatch)) => Kind::BatchRequestTooLong,
         _ => return Error::Service(problem),
     };
-    kind.error(problem.reason())
+    kind.error(problem.detail())
 }

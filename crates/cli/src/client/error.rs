@@ -89,7 +89,7 @@ fn missing_name(problem: &Problem) -> Option<&str> {
 }
 
 fn with_advice(problem: &Problem, advice: &str) -> String {
-    format!("{}: {advice} ({})", problem.reason(), problem.code_name())
+    format!("{}: {advice} ({})", problem.detail(), problem.code_name())
 }
 
 impl From<Problem> for ClientError {

@@ -196,8 +196,6 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
     if let Some(current) = &current {
         schedule.zone = (schedule.zone).or_else(|| kept_zone(current, schedule.cron.as_deref()));
         schedule.priority = Some(current.priority);
-        // A node of 0.8.0 would resume the schedule.
-        schedule.paused = current.paused.then_some(true);
         if schedule.body.is_none() {
             schedule.body = Some(exact_body(current).map_err(invalid_response)?);
         }
@@ -205,9 +203,8 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
     let mut request = PutSchedule::request(path, schedule);
     request.query.dry_run = args.dry_run;
     // The request repeats the omitted settings, so it would undo a later change of them.
-    if !args.dry_run
-        && let Some(version) = current.map_or(Some(0), |current| current.version)
-    {
+    if !args.dry_run {
+        let version = current.map_or(0, |current| current.version);
         request.precondition = Precondition::Version(version);
     }
     let response = match client.call(&request) {

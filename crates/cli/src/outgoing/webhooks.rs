@@ -128,13 +128,7 @@ fn parse_headers(arguments: &[String]) -> Result<BTreeMap<String, String>, Failu
 fn list(common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
     let mut queues = all_queues(&client, "")?;
-    // A node of 0.8.0 does not list the kind, so each of its queues is asked.
-    queues.retain(|queue| {
-        queue.managed
-            && queue
-                .consumer_kind
-                .is_none_or(|kind| kind == ConsumerKind::Url)
-    });
+    queues.retain(|queue| queue.consumer_kind == Some(ConsumerKind::Url));
     let consumers = read_concurrently(&queues, |queue| read_webhook(&client, queue))?;
     let webhooks: Vec<_> = queues
         .into_iter()

@@ -48,10 +48,6 @@ fn merge(fields: &Map<String, Value>, current: Option<&Schedule>) -> serde_json:
             ("priority", to_raw_value(&current.priority)?),
             ("missed", to_raw_value(&current.missed)?),
         ]);
-        // Sending `false` would undo a pause that began after this read. 0.8.0 needs `true`.
-        if current.paused {
-            merged.insert("paused", to_raw_value(&true)?);
-        }
         if let Some(zone) = kept_zone(current, fields.get("cron").and_then(Value::as_str)) {
             merged.insert("zone", to_raw_value(&zone)?);
         }
@@ -128,12 +124,12 @@ pub(super) fn plan(
     }
     // The request repeats the settings that the file omits, so it would undo a later change of
     // them. A step that changes the schedule's own queue may change the version itself.
-    if let Some(version) = current.as_ref().and_then(|schedule| schedule.version)
+    if let Some(current) = &current
         && queues
             .iter()
             .all(|step| step.name != webhook_queue || step.change == Change::None)
     {
-        request.precondition = Precondition::Version(version);
+        request.precondition = Precondition::Version(current.version);
     }
     let url = if current.is_some() && request.body.url.is_some() {
         client

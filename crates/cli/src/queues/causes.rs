@@ -19,7 +19,7 @@ use crate::{
     args::CommonArgs,
     client::{Client, ClientError, Response},
     exit::Failure,
-    output::{message_count, notice, one_line, table::align_columns},
+    output::{message_count, one_line, table::align_columns},
 };
 
 pub(super) fn list(pattern: &str, state: State, common: &CommonArgs) -> Result<(), Failure> {
@@ -77,13 +77,6 @@ fn count_messages(
         && let Some(found) = client.queue(queue.as_str())?
     {
         query.held = found.held_dead_letters > 0;
-        // A node of 0.8.0 reports only the ready ones, and cannot include them.
-        if !query.held && found.ready_dead_letters > 0 {
-            notice(&format!(
-                "{queue} also holds {} that died in other queues: see --state ready",
-                message_count(found.ready_dead_letters)
-            ));
-        }
     }
     client.call(&ListCauses::request(queue.clone(), ()).with_query(query))
 }

@@ -164,15 +164,7 @@ impl Originals {
             .map(|(job, key)| (message_id(*job), key.as_deref()))
             .collect();
         for batch in originals.chunks(limits::MESSAGES_PER_COMMAND_MAX) {
-            match progress.send(batch, |ids| send_batch(client, queue, ids)) {
-                // A node of 0.8.0 takes only single messages.
-                Err(error) if error.has_code(Code::RouteNotFound) => {
-                    for single in batch.chunks(1) {
-                        progress.send(single, |ids| Ok(send_singly(client, queue, ids)))?;
-                    }
-                }
-                result => result?,
-            }
+            progress.send(batch, |ids| send_batch(client, queue, ids))?;
         }
         Ok(())
     }
@@ -242,14 +234,6 @@ fn send_batch(client: &Client, queue: &TubeName, ids: Vec<String>) -> Result<Res
         .collect())
 }
 
-fn send_singly(client: &Client, queue: &TubeName, ids: Vec<String>) -> Results {
-    let send = |id: String| {
-        let key = format!("{IDEMPOTENCY_KEY}-{id}");
-        send_copy(client, queue, &id, Some(key)).map(drop)
-    };
-    ids.into_iter().map(send).collect()
-}
-
 /// Whether a send was refused because the message's key is full. A full queue has the same error
 /// code, so this also checks which setting the error message names.
 pub(super) fn is_key_full(error: &ClientError) -> bool {
@@ -295,8 +279,6 @@ mod tests {
 
         let second = [("2", Some("ann")), ("3", None), ("4", Some("bob"))];
         let second = second.map(|(id, key)| (id.to_owned(), key));
-        let result = progress.send(&second, |_| Err(Problem::no_route("/").into()));
-        result.expect_err("an old node");
         let result = progress.send(&second, |ids| {
             assert_eq!(ids, ["3", "4"]);
             Ok(vec![refusal("the queue is full"), Ok(())])

@@ -100,11 +100,8 @@ pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Resul
 
 /// Finds the schedules that send to a queue.
 pub(crate) fn schedules_of(client: &Client, name: &TubeName) -> Result<QueueSchedules, Failure> {
-    match client.call(&CountSchedules::request(name.clone(), ())) {
-        // Release 0.8.0 cannot tell.
-        Err(error) if error.has_code(Code::RouteNotFound) => Ok(QueueSchedules::default()),
-        result => Ok(result?.parse()?),
-    }
+    let request = CountSchedules::request(name.clone(), ());
+    Ok(client.call(&request)?.parse()?)
 }
 
 fn describe_schedules(
@@ -138,16 +135,7 @@ fn check_deletable(client: &Client, queue: &Queue) -> Result<(), Failure> {
         return Ok(());
     }
     for other in all_queues(client, "")? {
-        let mut dead_letter_queue = other.dead_letter_queue;
-        // A node of 0.8.0 lists no settings, not even the kind of consumer. A queue that cannot be
-        // read is left to the cluster's own check.
-        if other.managed
-            && other.consumer_kind.is_none()
-            && let Ok(Some(settings)) = client.settings(&other.name)
-        {
-            dead_letter_queue = settings.dead_letter_queue;
-        }
-        if dead_letter_queue.as_ref() == Some(name) {
+        if other.dead_letter_queue.as_ref() == Some(name) {
             let reason = format!("{name} is the dead-letter queue of {} (in_use)", other.name);
             return Err(Failure::new(Exit::Failed, reason));
         }

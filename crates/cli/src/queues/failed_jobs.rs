@@ -392,14 +392,7 @@ fn oldest_ids(
     while !oldest.is_complete() {
         page_size = page_size.min(PAGE_JOBS_MAX);
         selection.limit = Some(page_size);
-        let page = match verb.call(client, queue, &selection) {
-            // A node of 0.8.0 cannot list the oldest jobs first.
-            Err(error) if error.field() == Some("limit") => {
-                oldest.add_all(client, queue, query)?;
-                break;
-            }
-            page => page?,
-        };
+        let page = verb.call(client, queue, &selection)?;
         oldest.add_page(page.jobs);
         selection.cursor = page.next;
         if selection.cursor.is_none() {

@@ -89,7 +89,8 @@ pub(super) fn find_ids(
     jobs: &[String],
 ) -> Result<BTreeMap<JobId, Vec<Message>>, Failure> {
     let mut by_id = BTreeMap::<_, Vec<_>>::new();
-    let mut search = |ids: &[JobId]| -> Result<(), Failure> {
+    let ids = jobs.iter().filter_map(|job| parse_id("id", job).ok());
+    for ids in Vec::from_iter(BTreeSet::from_iter(ids)).chunks(SEARCHED_IDS_MAX) {
         let query = SearchQuery {
             ids: ids.iter().copied().collect(),
             ..SearchQuery::default()
@@ -98,17 +99,6 @@ pub(super) fn find_ids(
             if let Ok(id) = parse_id("id", &message.id) {
                 by_id.entry(id).or_default().push(message);
             }
-        }
-        Ok(())
-    };
-    let ids = jobs.iter().filter_map(|job| parse_id("id", job).ok());
-    for ids in Vec::from_iter(BTreeSet::from_iter(ids)).chunks(SEARCHED_IDS_MAX) {
-        match search(ids) {
-            // A node of 0.8.0 searches for one ID at a time.
-            Err(failure) if failure.message.contains(r#"unknown parameter "ids""#) => {
-                ids.chunks(1).try_for_each(&mut search)?;
-            }
-            result => result?,
         }
     }
     Ok(by_id)
@@ -131,11 +121,7 @@ fn find_uuids<'a>(
             uuids: uuids.iter().copied().cloned().collect(),
             ..SearchQuery::default()
         };
-        let results = match find(client, pattern, query, Extent::new(CANDIDATES_MAX)) {
-            // A node of 0.8.0 searches for one UUID at a time.
-            Err(failure) if failure.message.contains(r#"unknown parameter "uuids""#) => break,
-            results => results?,
-        };
+        let results = find(client, pattern, query, Extent::new(CANDIDATES_MAX))?;
         if results.next.is_some() {
             continue;
         }

@@ -71,10 +71,9 @@ pub fn list(
 }
 
 fn print_json(client: &Client, mut found: Messages, page: &PageArgs) -> Result<(), Failure> {
-    let extent = Extent::of(page);
-    complete_bodies(client, extent, &mut found.messages)?;
+    complete_bodies(&mut found.messages)?;
     print(&(serde_json::to_string(&found).unwrap_or_default() + "\n"));
-    require_complete(client, extent, &found.messages)
+    require_complete(client, Extent::of(page), &found.messages)
 }
 
 /// Runs `trellis queues dead-letters`.
@@ -143,7 +142,7 @@ fn next_stage(client: &Client, queue: &str, current: Stage) -> Result<Option<Sta
     let Some(queue) = client.queue(queue)? else {
         return Ok(None);
     };
-    let is_holder = queue.held_dead_letters + queue.ready_dead_letters > 0;
+    let is_holder = queue.held_dead_letters > 0;
     Ok(Stage::ALL.into_iter().find(|stage| {
         let messages = match stage {
             Stage::Own => 0,

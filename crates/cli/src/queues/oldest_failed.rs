@@ -5,16 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use trellis_api::{
     failed_jobs::{FullKey, SelectedJob},
     fields::{message_id, parse_id},
-    history::SearchQuery,
 };
 use trellis_types::{JobId, TubeName};
 
-use super::{
-    args::State,
-    copies::{FullKeys, has_body},
-    search::for_each_match,
-};
-use crate::client::{Client, ClientError};
+use super::copies::FullKeys;
 
 /// The oldest failed jobs of one queue. Jobs that cannot be retried do not count toward the limit,
 /// or each run with `--limit` would select only those again.
@@ -64,45 +58,22 @@ impl OldestJobs {
         }
     }
 
-    /// Adds every matching job with a search, which lists the oldest ones last.
-    pub(super) fn add_all(
-        &mut self,
-        client: &Client,
-        queue: &TubeName,
-        query: &SearchQuery,
-    ) -> Result<(), ClientError> {
-        let query = State::Failed.restrict(query.clone());
-        for_each_match(client, queue.as_str(), query, |message| {
-            self.add(SelectedJob {
-                retryable: has_body(&message) && !message.past_deadline,
-                id: message.id,
-                key: message.key,
-            });
-        })?;
-        Ok(())
-    }
-
     fn add(&mut self, job: SelectedJob) {
         let Ok(id) = parse_id("id", &job.id) else {
             return;
         };
-        let ids = if self.is_retry && !job.retryable {
-            &mut self.skipped
-        } else {
-            let full_key = job.key.filter(|key| self.full_keys.contains(key));
-            let is_full = full_key.is_some();
+        if self.is_retry && !job.retryable {
+            if self.skipped.len() < self.limit {
+                self.skipped.insert(id);
+            }
+            return;
+        }
+        let full_key = job.key.filter(|key| self.full_keys.contains(key));
+        if full_key.is_none() {
+            self.selected.insert(id);
+        }
+        if self.oldest.len() < self.limit {
             self.oldest.insert(id, full_key);
-            if self.oldest.len() > self.limit {
-                self.oldest.pop_last();
-            }
-            if is_full {
-                return;
-            }
-            &mut self.selected
-        };
-        ids.insert(id);
-        if ids.len() > self.limit {
-            ids.pop_last();
         }
     }
 

@@ -44,15 +44,7 @@ pub(super) fn add_long_bodies(client: &Client, messages: &mut [Message]) -> Resu
 }
 
 /// Prepares messages that were listed in base64 for printing: one that is JSON also gets `body`.
-pub(super) fn complete_bodies(
-    client: &Client,
-    extent: Extent,
-    messages: &mut [Message],
-) -> Result<(), Failure> {
-    // A node of 0.8.0 omits long bodies in base64 too.
-    if extent.is_for_saving() {
-        add_long_bodies(client, messages)?;
-    }
+pub(super) fn complete_bodies(messages: &mut [Message]) -> Result<(), Failure> {
     for message in messages {
         if let Some(encoded) = message.body_base64.clone() {
             let bytes = message.exact_body().map_err(|error| {

@@ -159,7 +159,7 @@ pub(super) fn print_results(
         QueuePattern::Exact(_) => {
             let mut found = search_queue(&client, name, query, extent)?;
             if common.json {
-                complete_bodies(&client, extent, &mut found.messages)?;
+                complete_bodies(&mut found.messages)?;
             }
             let table = (!found.messages.is_empty()).then(|| table_of(&found.messages));
             let coverage = format!("{}\n", found.history.summary);
@@ -175,7 +175,7 @@ pub(super) fn print_results(
         QueuePattern::Prefix(prefix) => {
             let mut found = search_queues(&client, prefix, query, extent)?;
             if common.json {
-                complete_bodies(&client, extent, &mut found.messages)?;
+                complete_bodies(&mut found.messages)?;
             }
             let tables = found
                 .messages

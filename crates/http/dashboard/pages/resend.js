@@ -1,7 +1,7 @@
 // Sends copies of finished messages.
 
 import { ActionDialog, useAction } from '../action.js';
-import { Problem, at, problemOf } from '../api.js';
+import { Problem, at } from '../api.js';
 import { to } from '../route.js';
 import { plural } from '../text.js';
 import { html, useState } from '../ui.js';
@@ -51,28 +51,18 @@ async function findUnsent(name, query, signal) {
 }
 
 /**
- * Sends a copy of each message, and returns the errors by ID. Returns nothing if the queue's shard runs 0.8.0, which
- * takes only single messages.
+ * Sends a copy of each message, and returns the errors by ID.
  * @param {import('../action.js').Write} write
  * @param {string} name
  * @param {string[]} ids
- * @returns {Promise<Map<string, Problem | undefined> | undefined>}
+ * @returns {Promise<Map<string, Problem | undefined>>}
  */
 async function sendBatch(write, name, ids) {
   if (ids.length === 0) return new Map();
-  try {
-    // The idempotency keys are the same for everyone, so that two operators send one copy.
-    const { messages } = await write('POST', at`/queues/${name}/resend`, { json: { ids }, key: 'resend' });
-    return new Map(ids.map((id, i) => [id, messages[i].error && new Problem(messages[i].error)]));
-  } catch (error) {
-    if (problemOf(error).code === 'route_not_found') return undefined;
-    throw error;
-  }
+  // The idempotency keys are the same for everyone, so that two operators send one copy.
+  const { messages } = await write('POST', at`/queues/${name}/resend`, { json: { ids }, key: 'resend' });
+  return new Map(ids.map((id, i) => [id, messages[i].error && new Problem(messages[i].error)]));
 }
-
-/** Returns the error, if any. @type {(write: import('../action.js').Write, name: string, id: string) => Promise<Problem | undefined>} */
-const sendSingly = (write, name, id) =>
-  write('POST', at`/queues/${name}/messages/${id}/resend`, { key: `resend-${id}` }).then(() => undefined, problemOf);
 
 /**
  * Whether the key has refused an earlier message. It may have room by now, but this one must not overtake that one.
@@ -122,7 +112,7 @@ export function ResendMatches({ name, query }) {
         const errors = await sendBatch(write, name, ids);
         for (const match of batch) {
           if (isHeldBack(sum, match)) sum = withFullKey(sum, match);
-          else sum = withResult(sum, match, errors ? errors.get(match.id) : await sendSingly(write, name, match.id));
+          else sum = withResult(sum, match, errors.get(match.id));
           setTally(sum);
         }
       }

@@ -91,7 +91,7 @@ function Row({ schedule }) {
   </tr>`;
 }
 
-/** The URL of a webhook schedule, without its query, which may hold a secret. @param {{queue: string, version?: number}} props */
+/** The URL of a webhook schedule, without its query, which may hold a secret. @param {{queue: string, version: number}} props */
 function Receiver({ queue, version }) {
   const { data } = useLive(
     (stop) => /** @type {Promise<import('../types.js').Queue>} */ (get(at`/queues/${queue}`, { signal: stop })),

@@ -20,8 +20,7 @@ pub(crate) struct JobAvailability {
     /// The session's node is draining, and waits for those reservations to end. It hands out no
     /// job, so `ready` is `None`.
     pub(crate) refuses_reserves: bool,
-    /// The reservation of the poll's `reserved_job` has ended. Releases before 0.9.0 never set
-    /// this.
+    /// The reservation of the poll's `reserved_job` has ended.
     pub(crate) has_lost_job: bool,
     /// The version of the group's routing table.
     pub(crate) version: u64,

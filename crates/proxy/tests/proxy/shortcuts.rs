@@ -34,7 +34,7 @@ impl Connection {
     /// Opens a session at a node as a proxy does.
     fn proxied(node: SocketAddr) -> Self {
         let mut connection = Self::open(node);
-        assert!(connection.ask("trellis-hello 1").ends_with(" SHORTCUTS"));
+        assert!(connection.ask("trellis-hello 1").starts_with("WELCOME "));
         connection
     }
 

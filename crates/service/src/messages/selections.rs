@@ -38,10 +38,8 @@ use crate::{
     local::{LocalQueues, StateView},
 };
 
-/// The prefix of a token that filters by error or cause. Release 0.8.0 expects it.
-const ERROR_FILTER_PREFIX: &str = "3.";
-/// The same for a filter by name or text.
-const BODY_FILTER_PREFIX: &str = "5.";
+/// The prefixes that a node of 0.9.0 gives some tokens. They have no meaning.
+const IGNORED_PREFIXES: [&str; 2] = ["3.", "5."];
 const LIFETIME_MS: u64 = 3_600_000;
 /// The number of messages returned as a sample.
 const SAMPLE_SIZE: usize = 5;
@@ -259,8 +257,7 @@ impl Selection {
     }
 
     fn decode(token: &str) -> Option<Self> {
-        let prefixes = [ERROR_FILTER_PREFIX, BODY_FILTER_PREFIX];
-        let stripped = prefixes
+        let stripped = IGNORED_PREFIXES
             .iter()
             .find_map(|prefix| token.strip_prefix(prefix));
         let json = URL_SAFE_NO_PAD.decode(stripped.unwrap_or(token));
@@ -293,15 +290,7 @@ impl Selection {
     }
 
     pub(crate) fn to_token(&self) -> String {
-        let mut text = String::from(if self.filter.needs_body() {
-            BODY_FILTER_PREFIX
-        } else if self.filter.needs_error() {
-            ERROR_FILTER_PREFIX
-        } else {
-            ""
-        });
-        URL_SAFE_NO_PAD.encode_string(serde_json::to_vec(self).unwrap_or_default(), &mut text);
-        text
+        URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).unwrap_or_default())
     }
 
     /// Returns the counts of a new selection if the counters of its `tube` show them. Those do not

@@ -185,7 +185,7 @@ async fn step(
                 Code::QueueNotFound | Code::QueueClosed | Code::QueueFull | Code::MemoryFull
             ) =>
         {
-            Ok((0, Status::Failed(problem.reason().to_owned())))
+            Ok((0, Status::Failed(problem.detail().to_owned())))
         }
         Err(problem) => Err(problem),
     }

@@ -46,8 +46,7 @@ pub(crate) enum List {
         #[serde(skip_serializing_if = "Option::is_none")]
         next_token: Option<String>,
     },
-    /// The response to another group: this group's first matches, one more than fit on the page. A
-    /// node of 0.8.0 returns all queues that the caller may see.
+    /// The response to another group: this group's first matches, one more than fit on the page.
     Names(Vec<String>),
 }
 
@@ -61,20 +60,12 @@ pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List
             next_token: None,
         });
     }
-    // A node of 0.8.0 forwards no parameters, and applies them to all names itself. Later ones
-    // always forward `MaxResults`. One more name than fits shows whether a page follows.
-    let count = match page.max {
-        None if cx.caller.is_forwarded() => usize::MAX,
-        _ => page.size() + 1,
-    };
-    let mut names = local_names(cx, prefix.clone(), page.after.clone(), count).await?;
+    // One more name than fits shows whether a page follows.
+    let mut names = local_names(cx, prefix, page.after.clone(), page.size() + 1).await?;
     if cx.caller.is_forwarded() {
         return Ok(List::Names(names));
     }
-    let raw = cx.to_forwarded_read(&ListQueues {
-        max_results: request.max_results.or(Some(RESULTS_MAX.into())),
-        ..request
-    });
+    let raw = cx.to_forwarded_read(&request);
     let (lists, _permit) = query_other_lists::<Vec<String>>(cx.local, cx.caller, &raw).await?;
     for (group, found) in lists {
         // Fail if a group is missing, because a partial list would make tools believe that queues
@@ -83,7 +74,6 @@ pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List
             || Kind::ServiceUnavailable.error(format!("shard {group} did not respond"));
         names.extend(found.ok_or_else(unavailable)?);
     }
-    names.retain(|name| name.starts_with(&prefix));
     let (queue_urls, next_token) = page.select(cx, names);
     Ok(List::Queues {
         queue_urls,

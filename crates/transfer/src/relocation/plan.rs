@@ -7,7 +7,7 @@ use trellis_api::{
     Operation as _,
     admin::GroupsOverview,
     assessment::WarningKind,
-    cluster::{Cluster, Group, Member},
+    cluster::{Cluster, Group},
     queues::{ProposedChange, Queue, QueueSummary},
     routes::PreviewQueue,
 };
@@ -16,7 +16,6 @@ use trellis_cli::{
     output::align_columns,
     queues::backlog,
 };
-use trellis_queue::SERVING_LEVEL;
 use trellis_types::{GroupId, SCHEDULE_QUEUE_PREFIX, TubeName, limits, manual_link};
 
 use super::{
@@ -100,7 +99,6 @@ impl Plan {
         plan.check_queues(&owners)?;
         for group in &cluster.groups {
             check_not_stranded(group)?;
-            plan.check_versions(group)?;
             if !reassignment.groups.contains(&group.group) {
                 continue;
             }
@@ -130,31 +128,6 @@ impl Plan {
             }
         }
         Ok(Some(plan))
-    }
-
-    /// A node of release 0.8.0 ignores the hold, and leaves failed jobs out of a copy.
-    fn check_versions(&self, group: &Group) -> Result<(), Failure> {
-        let is_old = |member: &&Member| {
-            let version = member.version.as_deref();
-            version.is_some_and(|version| version.starts_with("0.8."))
-        };
-        let Some(member) = group.members.iter().find(is_old) else {
-            return Ok(());
-        };
-        for (name, (route, queue)) in &self.queues {
-            let lost = if route.to == group.group && is_ordered(queue) {
-                "the order of its keys"
-            } else if route.from == group.group && queue.failed_jobs > 0 {
-                "its failed jobs"
-            } else {
-                continue;
-            };
-            return Err(refusal(format!(
-                "{name} would lose {lost}, because {} in shard {} runs release 0.8: first upgrade that shard",
-                member.name, group.group
-            )));
-        }
-        Ok(())
     }
 
     /// Refuses the queues that would not work in their new shard.
@@ -266,11 +239,6 @@ fn is_closed(queue: &Queue) -> bool {
         .is_some_and(|settings| settings.closed)
 }
 
-fn is_ordered(queue: &Queue) -> bool {
-    let settings = queue.settings.as_ref();
-    settings.is_some_and(|settings| settings.per_key.ordered)
-}
-
 fn notes(queue: &Queue) -> Vec<String> {
     let mut notes = Vec::new();
     if !queue.managed {
@@ -375,15 +343,9 @@ fn check_shards(
     {
         let group = listed.group;
         // A shard reports its level only while it serves clients.
-        let Some(level) = listed.feature_level else {
+        if listed.feature_level.is_none() {
             let reason = format!("shard {group} is unreachable, or serves no clients");
             return Err(Failure::new(Exit::Temporary, reason));
-        };
-        // A shard that runs the previous release may not have reached it.
-        if level < SERVING_LEVEL {
-            return Err(refusal(format!(
-                "shard {group} is at feature level {level}: first finish its upgrade (`trellis upgrade finish`)"
-            )));
         }
         clusters.insert(group, listed.cluster.clone());
     }

@@ -143,9 +143,7 @@ impl Source<'_> {
             if let Some((name, _)) =
                 incomplete.find(|(name, tube)| lacks_failed_jobs(&copied, name, tube))
             {
-                return Ok(Err(format!(
-                    "the copy lacks failed jobs of {name}, as it does if a node of release 0.8.0 takes it"
-                )));
+                return Ok(Err(format!("a job of {name} has failed during the copy")));
             }
             self.check_room(owners, &taken)?;
         }

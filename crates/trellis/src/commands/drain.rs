@@ -22,9 +22,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a drain without `--wait` waits for the majority of the other nodes, in seconds.
 const MAJORITY_WAIT_SECONDS: u64 = 240;
 
-/// The longest drain that a node accepts, in seconds: one week.
-const DRAIN_SECONDS_MAX: u64 = 7 * 24 * 3600;
-
 /// The time that the node gets beyond `--wait`, to transfer leadership and close its remaining
 /// connections. The chart's `terminationGracePeriodSeconds` allows for this.
 const GRACE_PERIOD: Duration = Duration::from_secs(15);
@@ -43,12 +40,7 @@ pub(super) fn drain_and_wait(admin: &NodeArgs, seconds: Option<u64>) -> Result<(
     let node = admin.connect()?;
     let limit = seconds.unwrap_or(MAJORITY_WAIT_SECONDS);
     let deadline = Instant::now() + Duration::from_secs(limit) + GRACE_PERIOD;
-    // A node of 0.8.0 completes its drain after `wait` in any case, so only this command can
-    // enforce the limit.
-    let version = node.get("/v1/status")?.into_result()?["version"].take();
-    let is_old = version.as_str().is_some_and(|v| v.starts_with("0.8."));
-    let wait = if is_old { DRAIN_SECONDS_MAX } else { limit };
-    let path = format!("/v1/drain?wait={wait}&finish_jobs=true");
+    let path = format!("/v1/drain?wait={limit}&finish_jobs=true");
     let started = node.post(&path, &json!({}))?;
     // A pod's hook must wait for any drain, such as that of the node's removal.
     if started.status == CONFLICT && seconds.is_some() {
@@ -58,8 +50,7 @@ pub(super) fn drain_and_wait(admin: &NodeArgs, seconds: Option<u64>) -> Result<(
     }
     let mut last_step = String::new();
     while last_step != DRAINED {
-        let is_limited = seconds.is_some() || (is_old && last_step.starts_with(DRAIN_IS_WAITING));
-        if is_limited && Instant::now() >= deadline {
+        if seconds.is_some() && Instant::now() >= deadline {
             let waited = limit + GRACE_PERIOD.as_secs();
             let reason = format!(
                 "the node is still draining after {waited} s ({last_step}); to keep waiting, repeat the command; {ADVICE}"

@@ -212,10 +212,9 @@ impl Notice {
     pub fn encode(&self, out: &mut BytesMut) {
         // Writing to a buffer cannot fail.
         let _ = match self {
-            // Without `SHORTCUTS`, a proxy of 0.8.0 sends neither `Keep` nor `Answered`.
             Self::Welcome(node) => write!(
                 out,
-                "WELCOME {} {} {} {} {}{} SHORTCUTS",
+                "WELCOME {} {} {} {} {}{}",
                 node.cluster,
                 node.group.0,
                 node.body_bytes_max,
@@ -314,12 +313,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_welcome_is_that_of_the_previous_release() {
-        for flags in [" SHORTCUTS", " SLOW SHORTCUTS"] {
-            let line = format!("WELCOME cluster 0 1 2 3{flags}\r\n");
+    fn unknown_words_of_a_welcome_are_ignored() {
+        for flags in ["", " SLOW"] {
+            let line = format!("WELCOME cluster 0 1 2 3{flags}");
+            let notice = Notice::parse(format!("{line} UNKNOWN\r\n").as_bytes());
             let mut encoded = BytesMut::new();
-            Notice::parse(line.as_bytes()).unwrap().encode(&mut encoded);
-            assert_eq!(&encoded[..], line.as_bytes());
+            notice.unwrap().encode(&mut encoded);
+            assert_eq!(encoded, format!("{line}\r\n"));
         }
     }
 }

@@ -17,7 +17,6 @@ final class Path
         return self::queue($queue) . '/messages/' . rawurlencode($id);
     }
 
-    /** The attempt is in the query, because older nodes ignore it there, but refuse it in the body. */
     public static function report(string $queue, string $id, ?int $attempt): string
     {
         return self::job($queue, $id) . '/report' . ($attempt === null ? '' : "?attempt=$attempt");

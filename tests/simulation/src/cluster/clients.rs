@@ -81,7 +81,6 @@ thread_local! {
 }
 
 impl Environment for ClientHost {
-    const RUNS_ONLY_THIS_BUILD: bool = true;
     const ZONE_DISAGREEMENT_S: Option<u32> = Some(ZONE_DISAGREEMENT_S);
 
     type Stream = Socket;

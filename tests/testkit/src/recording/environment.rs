@@ -36,10 +36,6 @@ pub trait Environment: Send + Sync + 'static {
     /// A client's end of a connection.
     type Stream: AsyncRead + AsyncWrite + Unpin + Send;
 
-    /// Whether all nodes are known to run this build. The workload can then check behavior that the
-    /// previous release lacks, and that no feature level announces.
-    const RUNS_ONLY_THIS_BUILD: bool = false;
-
     /// Whether the nodes know the zones `Simulated/N`, which are N seconds ahead of UTC, and
     /// disagree about them by up to this many seconds more.
     const ZONE_DISAGREEMENT_S: Option<u32> = None;

@@ -73,7 +73,7 @@ pub(super) async fn run<P: Environment>(context: &Arc<ScenarioContext<P>>) -> Re
         conversion::run(context, &queue).await?;
         operator.delete(&queue).await?;
     }
-    if P::RUNS_ONLY_THIS_BUILD && context.number.is_multiple_of(4) {
+    if context.number.is_multiple_of(4) {
         operator.check_burial().await?;
     }
     operator.create_queues().await?;
@@ -192,8 +192,8 @@ impl<P: Environment> Operator<'_, P> {
         });
         match scenario.exhausted {
             Exhausted::Drop => settings["exhausted"] = "drop".into(),
-            Exhausted::Bury if P::RUNS_ONLY_THIS_BUILD => {}
-            Exhausted::Bury => settings["exhausted"] = "bury".into(),
+            // This is the default.
+            Exhausted::Bury => {}
             Exhausted::DeadLetter => {
                 settings["dead_letter_queue"] =
                     self.create_auxiliary("dead", &json!({})).await?.into()
@@ -221,8 +221,7 @@ impl<P: Environment> Operator<'_, P> {
                 payload["outage_grace_s"] = 0.into();
             }
             if let Some((custom, prefix)) = receiver::options(self.context) {
-                if P::RUNS_ONLY_THIS_BUILD
-                    && consumer == Consumer::OtherWebhook
+                if consumer == Consumer::OtherWebhook
                     && self.context.scenario.consumers == [Consumer::Webhook]
                 {
                     self.check_origin_is_kept(&payload).await?;

@@ -43,7 +43,7 @@ fn check_options<P: Environment>(context: &ScenarioContext<P>, webhook: &Webhook
     let (custom, prefix) = options(context).unwrap_or(("", first_prefix));
     let response = if webhook.custom_header != custom || webhook.id_prefix() != prefix {
         format!("expected the header {custom:?} and the ID prefix {prefix:?}: {webhook:?}")
-    } else if P::RUNS_ONLY_THIS_BUILD && prefix.is_empty() {
+    } else if prefix.is_empty() {
         format!("expected a random ID prefix: {webhook:?}")
     } else {
         return;
@@ -94,10 +94,6 @@ pub(super) fn start<P: Environment>(
                         (Action::Release, (410, None))
                     }
                     (Some(429), _) => (Action::Unavailable, (429, Some(("retry-after", "2")))),
-                    // Release 0.8.0 does not take Cloudflare's statuses for an outage.
-                    (Some(521), _) if !P::RUNS_ONLY_THIS_BUILD => {
-                        (Action::Unavailable, (504, None))
-                    }
                     (Some(status), _) => (Action::Unavailable, (status, None)),
                     (None, Action::Fail) => (Action::Fail, (500, None)),
                     (None, Action::Crash) => (Action::Fail, (400, None)),
