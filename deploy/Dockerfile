@@ -1,7 +1,7 @@
 # The Trellis image contains the binary and its libraries. It has no shell and does not run as root.
 #
-#   docker build -f deploy/Dockerfile -t trellis:0.9.0 .                           from source
-#   docker build -f deploy/Dockerfile -t trellis:0.9.0 --build-context build=DIR . from the binary DIR/trellis, in seconds
+#   docker build -f deploy/Dockerfile -t trellis:0.10.0 .                           from source
+#   docker build -f deploy/Dockerfile -t trellis:0.10.0 --build-context build=DIR . from the binary DIR/trellis, in seconds
 #
 # podman and buildah take the same arguments, but need `--format docker` to keep the health check. A prebuilt binary must run
 # with Debian 13's C library (glibc 2.41). For an image that you distribute, use an unpacked release archive as DIR, because it
@@ -29,7 +29,7 @@ COPY --chmod=644 LICENSE-APACHE LICENSE-MIT /
 
 # This base image provides the C library, libgcc, CA certificates, and the user nonroot (65532).
 FROM gcr.io/distroless/cc-debian13:nonroot
-ARG VERSION=0.9.0
+ARG VERSION=0.10.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="trellis" \
       org.opencontainers.image.description="A replicated, highly available beanstalkd" \

@@ -16,7 +16,7 @@ spec:
       terminationGracePeriodSeconds: 120
       initContainers:
         - name: trellis-proxy
-          image: registry.example/trellis:0.9.0
+          image: registry.example/trellis:0.10.0
           # Makes this a sidecar, which starts before the application and is stopped after the application has exited.
           restartPolicy: Always
           args:

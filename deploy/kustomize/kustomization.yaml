@@ -2,7 +2,7 @@
 #
 #   resources: [path/to/deploy/kustomize]
 #   namespace: jobs
-#   images: [{name: trellis, newName: registry.example/trellis, newTag: 0.9.0}]
+#   images: [{name: trellis, newName: registry.example/trellis, newTag: 0.10.0}]
 #
 # To change a setting, patch the TRELLIS_* variables of the container `trellis`. Unlike Helm, Kustomize runs no checks
 # before an upgrade. The base has no PriorityClass, so patch the pods' priorityClassName to one above the applications'.

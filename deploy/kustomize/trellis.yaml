@@ -6,7 +6,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.9.0
+    app.kubernetes.io/version: 0.10.0
 spec:
   podSelector:
     matchLabels:
@@ -40,7 +40,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.9.0
+    app.kubernetes.io/version: 0.10.0
 spec:
   maxUnavailable: 1
   selector:
@@ -56,7 +56,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.9.0
+    app.kubernetes.io/version: 0.10.0
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -67,7 +67,7 @@ metadata:
     app.kubernetes.io/component: peers
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.9.0
+    app.kubernetes.io/version: 0.10.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -96,7 +96,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.9.0
+    app.kubernetes.io/version: 0.10.0
 spec:
   type: ClusterIP
   selector:
@@ -116,7 +116,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.9.0
+    app.kubernetes.io/version: 0.10.0
 spec:
   serviceName: trellis-peers
   replicas: 3
@@ -180,7 +180,7 @@ spec:
       - name: trellis
         args:
         - serve
-        image: trellis:0.9.0
+        image: trellis:0.10.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:

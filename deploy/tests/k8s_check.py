@@ -5,7 +5,7 @@ It needs kubectl, Helm 3.18 or later, jq, openssl, pip, and three machines that 
 cordon, taint and drain machines. They create namespaces, PriorityClasses and the Prometheus Operator's kinds, and delete them
 afterwards. Environment variables:
 
-  IMAGE         the image to test, such as registry.example/trellis:0.9.0
+  IMAGE         the image to test, such as registry.example/trellis:0.10.0
   OLD_IMAGE     the previous release's image; needed for the upgrades from it, and for proxy_service
   CLIENT_IMAGE  an image with python3
   TEST_IMAGE    an image with sh, nc and wget

@@ -2,7 +2,7 @@
 # Sourced by write-managed.sh: the state that feature level 6 introduced. It adds the directory level-6 to the archive:
 #
 #   responses.json    the statistics of the queue `payments`, which has two unresolved failed jobs and a dismissed one
-#   history.json      API responses about its failed jobs and their traces. They are in history, which backups do not contain
+#   history.json      API responses about its failed jobs and their traces. Of this history, backups have at most the unresolved jobs
 #
 # The history of the queue `uncopied` has 12 messages, most of whose bodies are not yet copied into their records (ADR 0033).
 

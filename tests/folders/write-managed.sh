@@ -21,7 +21,8 @@ trap 'kill -9 $children 2>/dev/null || true; rm -rf "$work"' EXIT
 echo '+0 x1' >"$work/clock"
 start_node() {
     LD_PRELOAD=$(dpkg --listfiles libfaketime | grep '/libfaketimeMT.so.1$') FAKETIME_TIMESTAMP_FILE=$work/clock FAKETIME_NO_CACHE=1 \
-        FAKETIME_XRESET=1 "$program" serve --name trellis-0 --data-dir "$work/node-0" --listen "127.0.0.1:$port" \
+        FAKETIME_XRESET=1 FAKETIME_FORCE_MONOTONIC_FIX=0 \
+        "$program" serve --name trellis-0 --data-dir "$work/node-0" --listen "127.0.0.1:$port" \
         --peer-listen "127.0.0.1:$((port + 1))" --admin-listen "127.0.0.1:$((port + 2))" \
         --set "api_listen=127.0.0.1:$((port + 3))" --set push_allow=127.0.0.0/8 --set keep_reservations=ttr 2>>"$work/log" &
     node=$!

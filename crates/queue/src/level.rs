@@ -12,11 +12,11 @@ use crate::machine::apply::earlier_levels::features::with_earlier_features;
 /// [`Machine::feature_level`](crate::Machine::feature_level), this binary produces the outcomes,
 /// rows and digests of that level. Level 0 means that the cluster is still bootstrapping, and
 /// behaves like level 1.
-pub const FEATURE_LEVEL: u32 = 8;
+pub const FEATURE_LEVEL: u32 = 9;
 
-/// The lowest feature level at which a node serves clients: the highest of the previous release. A
-/// cluster raises itself to it (design 13.5), so only `apply` and the store need to ask for a
-/// feature at or below it.
+/// The lowest feature level at which a node serves clients. A cluster raises itself to it (design
+/// 13.5), so only `apply` and the store need to ask for a feature at or below it. It never exceeds
+/// the highest level of the previous release.
 pub const SERVING_LEVEL: u32 = 7;
 
 const _: () = assert!(SERVING_LEVEL <= FEATURE_LEVEL);

@@ -3,7 +3,7 @@
 
 image:
   repository: REGISTRY/trellis
-  tag: 0.9.0
+  tag: 0.10.0
 
 replicas: 3
 

@@ -254,12 +254,12 @@ fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
     assert_exact(batch);
 }
 
-mod release_01071ffd {
+mod release_ca49d8d6 {
     use super::*;
 
     #[test]
     fn serves_send_and_worker() {
-        check_send_and_worker(Release::V0_8);
+        check_send_and_worker(Release::V0_9);
     }
 }
 

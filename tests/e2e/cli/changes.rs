@@ -318,19 +318,3 @@ fn a_limited_redrive_keeps_the_order_of_a_key_with_mixed_priorities() {
         shell.ok(&format!("queues ack q {lease}"));
     }
 }
-
-mod release_01071ffd {
-    use trellis_testkit::Release;
-
-    use super::*;
-
-    #[test]
-    fn keeps_the_pause_of_a_replaced_schedule() {
-        let shell = Shell::with_server(&Release::V0_8.binary(), 1);
-        shell.ok("queues create q");
-        shell.ok("schedules create s --cron @daily --queue q");
-        shell.ok("schedules pause s");
-        let replaced = shell.ok("schedules create s --replace --cron @yearly --queue q --json");
-        assert_eq!(replaced.json()["paused"], true);
-    }
-}

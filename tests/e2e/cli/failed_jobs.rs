@@ -122,27 +122,18 @@ fn no_form_of_retry_repeats_work() {
     check_retries(Shell::new());
 }
 
-mod release_01071ffd {
+mod release_ca49d8d6 {
     use super::*;
 
     #[test]
     fn repeats_no_work_in_any_form_of_retry() {
-        check_retries(Shell::with_server(&Release::V0_8.binary(), 1));
-    }
-
-    #[test]
-    fn finds_several_uuids() {
-        check_uuids(Shell::with_server(&Release::V0_8.binary(), 1));
+        check_retries(Shell::with_server(&Release::V0_9.binary(), 1));
     }
 }
 
 #[test]
 fn several_uuids_select_their_own_jobs() {
-    check_uuids(Shell::new());
-}
-
-fn check_uuids(shell: Shell) {
-    let shell = with_failed_jobs(shell, 5);
+    let shell = with_failed_jobs(Shell::new(), 5);
     shell
         .run(&format!("queues dismiss mail {} {}", uuid(1), uuid(9)), "")
         .expect_exit(1, &format!("{} was not found", uuid(9)));

@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use serde_json::{Value, json};
-use trellis_testkit::Release;
 
 use super::{Shell, laravel::job, numbers, proxy::count_requests};
 
@@ -56,7 +55,8 @@ fn a_pattern_costs_no_request_for_a_queue_with_nothing_to_report() {
 }
 
 /// Starts with the failed jobs 1 to 3, the done jobs 4 to 63 and the ready jobs 64 to 153.
-fn with_jobs(shell: Shell) -> Shell {
+fn with_jobs() -> Shell {
+    let shell = Shell::new();
     shell.ok("tubes convert mail");
     (1..=3).for_each(|order| shell.give_up_on("mail", &job(order)));
     shell
@@ -87,7 +87,7 @@ fn preview_ids(shell: &Shell) -> usize {
 
 #[test]
 fn ids_are_looked_up_in_batches() {
-    let shell = with_jobs(Shell::new());
+    let shell = with_jobs();
     let count = preview_ids(&shell);
     assert!(count <= 10, "{count} requests");
 
@@ -106,13 +106,4 @@ fn ids_are_looked_up_in_batches() {
         cursor = format!("&cursor={next}");
     }
     assert_eq!(found, [64, 65, 66, 6, 5, 1].map(|id| format!("msg_{id}")));
-}
-
-mod release_01071ffd {
-    use super::*;
-
-    #[test]
-    fn looks_up_ids_singly() {
-        preview_ids(&with_jobs(Shell::with_server(&Release::V0_8.binary(), 1)));
-    }
 }

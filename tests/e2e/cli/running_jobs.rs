@@ -73,23 +73,3 @@ fn a_flag_includes_running_jobs() {
         assert_eq!(ready_and_in_flight(&shell), [Some(ready), Some(0)]);
     }
 }
-
-mod release_01071ffd {
-    use trellis_testkit::{Client, Release};
-    use trellis_types::TubeName;
-    use trellis_wire::beanstalk::Request;
-
-    use super::*;
-
-    #[test]
-    fn is_not_drained_while_a_job_runs() {
-        let shell = Shell::with_server(&Release::V0_8.binary(), 1);
-        shell.ok("tubes put mail hello --ttr 600");
-        let tube = TubeName::parse(b"mail").expect("a valid name");
-        let mut worker = Client::for_tube(shell.cluster.address(0), &tube).expect("a client");
-        worker.request(&Request::Reserve).expect("a job");
-        shell
-            .run("drain --wait 1", "")
-            .expect_exit(1, "still draining");
-    }
-}

@@ -150,12 +150,12 @@ fn a_rolling_restart_does_not_wait_for_running_jobs() {
     );
 }
 
-mod release_01071ffd {
+mod release_ca49d8d6 {
     use super::*;
 
     #[test]
     fn and_this_one_resume_the_sessions_of_both_proxies() {
-        check_sessions_beside(Release::V0_8);
+        check_sessions_beside(Release::V0_9);
     }
 }
 

@@ -10,17 +10,17 @@ use trellis_testkit::{
     wait_until,
 };
 
-mod release_01071ffd {
+mod release_ca49d8d6 {
     use super::*;
 
     #[test]
     fn as_leader_is_replaced_by_a_fast_election() {
-        check_old_leader(Release::V0_8);
+        check_old_leader(Release::V0_9);
     }
 
     #[test]
     fn as_follower_replaces_a_new_leader_by_a_fast_election() {
-        check_new_leader(Release::V0_8);
+        check_new_leader(Release::V0_9);
     }
 }
 

@@ -12,7 +12,6 @@ use std::{
 use serde_json::{Value, json};
 use trellis_testkit::{
     Release,
-    admin::http_request_with_headers,
     process::{Nodes, trellis_binary},
     user::{User, text, user_at},
     wait_until,
@@ -23,35 +22,17 @@ use tungstenite::{Message, WebSocket};
 /// and with them its idempotency fingerprint.
 const SEND: &str = r#"{ "priority" : 7,  "body" : {"z": 1.50, "a": "\u0041"} }"#;
 
-mod release_01071ffd {
+mod release_ca49d8d6 {
     use super::*;
 
     #[test]
     fn serves_every_route_after_only_group_0_is_upgraded() {
-        check_upgrade_of(Release::V0_8, 0);
+        check_upgrade_of(Release::V0_9, 0);
     }
 
     #[test]
     fn serves_every_route_after_only_group_1_is_upgraded() {
-        check_upgrade_of(Release::V0_8, 1);
-    }
-
-    /// That release applies the prefix itself, so it needs more than one page of names.
-    #[test]
-    fn lists_the_last_of_many_sqs_queues_in_an_upgraded_group() {
-        let mut groups = start_old_groups(Release::V0_8);
-        let apis = groups.each_ref().map(api_address);
-        upgrade(&mut groups[1]);
-        wait_for_links(apis);
-        for number in 0..=1_001 {
-            user_at(apis[1]).expect_ok("PUT", &format!("/queues/g1.{number:04}"), json!({}));
-        }
-        let target = [("X-Amz-Target", "AmazonSQS.ListQueues")];
-        let request = r#"{"QueueNamePrefix": "g1.1001"}"#;
-        let timeout = Duration::from_secs(30);
-        let response = http_request_with_headers(apis[0], "POST", "/", &target, request, timeout);
-        let list = response.expect("a response").body;
-        assert!(list.contains("/g1.1001"), "{list}");
+        check_upgrade_of(Release::V0_9, 1);
     }
 }
 
@@ -76,7 +57,7 @@ fn check_upgrade_of(release: Release, upgraded: usize) {
     check_both_directions(apis, &routes);
 }
 
-pub(super) fn upgrade(group: &mut Nodes) {
+fn upgrade(group: &mut Nodes) {
     assert!(group.stop(0).success(), "{}", group.log(0));
     group.launch(0).binary = trellis_binary().expect("the binary was built");
     group.start_all();

@@ -62,12 +62,12 @@ fn levels(nodes: &Nodes) -> [Option<u64>; 3] {
     [0, 1, 2].map(|node| nodes.status(node)["feature_level"].as_u64())
 }
 
-mod release_01071ffd {
+mod release_ca49d8d6 {
     use super::*;
 
     #[test]
     fn is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
-        check_upgrade_from(Release::V0_8);
+        check_upgrade_from(Release::V0_9);
     }
 }
 

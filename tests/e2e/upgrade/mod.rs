@@ -1,6 +1,5 @@
 //! Rolling upgrades from the previous release, and the data and backups of all releases.
 
-mod backups;
 mod data_dirs;
 mod fast_election;
 mod mixed_groups;

@@ -11,12 +11,12 @@ use trellis_wire::beanstalk::{Reply, Request};
 use super::mixed_groups::{api_address, start_old_groups, wait_for_links};
 use crate::proxy::teams::restrict_loopback;
 
-mod release_01071ffd {
+mod release_ca49d8d6 {
     use super::*;
 
     #[test]
     fn in_another_shard_hides_neither_default_nor_a_skipped_tube() {
-        check_replies_beside(Release::V0_8);
+        check_replies_beside(Release::V0_9);
     }
 }
 

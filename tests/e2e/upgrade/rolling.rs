@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, path::Path};
 
 use serde_json::json;
-use trellis_queue::{FEATURE_LEVEL, SERVING_LEVEL};
+use trellis_queue::FEATURE_LEVEL;
 use trellis_testkit::{
     Client, Load, Release,
     process::{Nodes, trellis_binary},
@@ -17,40 +17,72 @@ fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a valid name")
 }
 
-/// Restarts one node with another binary, while clients of the other nodes run a load.
-fn replace_binary(nodes: &mut Nodes, node: usize, program: &Path) {
-    let others = (0..3).filter(|other| *other != node);
+/// Restarts one node with another binary, while clients of the other `running` nodes run a load.
+fn replace_binary(nodes: &mut Nodes, running: usize, node: usize, program: &Path) {
+    let others = (0..running).filter(|other| *other != node);
     let others: Vec<_> = others.map(|other| nodes.address(other)).collect();
     let load = Load::start(&others, "load", 2, 2).expect("clients");
-    replace_binary_under(load, nodes, node, program);
+    replace_binary_under(load, nodes, running, node, program);
 }
 
 /// The clients of `load` must see no error, and each job once.
-fn replace_binary_under(load: Load, nodes: &mut Nodes, node: usize, program: &Path) {
+fn replace_binary_under(
+    load: Load,
+    nodes: &mut Nodes,
+    running: usize,
+    node: usize,
+    program: &Path,
+) {
     load.wait_for_puts(50);
     assert!(nodes.stop(node).success(), "{}", nodes.log(node));
     load.wait_for_puts(50);
     nodes.launch(node).binary = program.to_owned();
     nodes.start_node(node);
-    nodes.wait_until_ready();
+    nodes.wait_until_some_are_ready(0..running);
     load.wait_for_puts(50);
     let ledger = load.finish();
     ledger.assert_no_error();
     ledger.assert_each_delivered_once();
 }
 
-fn levels(nodes: &Nodes) -> Vec<Option<u64>> {
+fn levels(nodes: &Nodes, running: usize) -> Vec<Option<u64>> {
     let level = |node| nodes.status(node)["feature_level"].as_u64();
-    (0..3).map(level).collect()
+    (0..running).map(level).collect()
 }
 
-fn wait_for_level(nodes: &Nodes, level: u32) {
+/// Gives the first `running` nodes each of `programs` in turn. The level must stay as it is.
+fn roll_out(nodes: &mut Nodes, running: usize, programs: &[&Path], level: u32) {
+    let sample_jobs = SampleJobs::put(nodes.address(0));
+    for program in programs {
+        for node in 0..running {
+            replace_binary(nodes, running, node, program);
+        }
+        assert_eq!(levels(nodes, running), vec![Some(level.into()); running]);
+        sample_jobs.assert_unchanged(nodes.address(1));
+    }
+}
+
+fn finish_upgrade(nodes: &Nodes) {
+    nodes.admin(0, &["upgrade", "finish"]);
     wait_until("the new level on all nodes", || {
-        let current = levels(nodes);
-        (current == [Some(level.into()); 3])
+        let current = levels(nodes, 3);
+        (current == [Some(FEATURE_LEVEL.into()); 3])
             .then_some(())
             .ok_or(current)
     });
+}
+
+/// Starts a cluster of `program` whose first node has the archived directory of `release`.
+fn start_on_archive(count: u16, program: &Path, release: Release) -> Nodes {
+    let mut nodes = Nodes::prepare(count, program);
+    release.unpack(nodes.data_dir(0).parent().expect("a directory"));
+    nodes.list_initial_members = false;
+    let join = ("TRELLIS_JOIN".to_owned(), nodes.launch(0).peers.to_string());
+    for node in 1..count.into() {
+        nodes.launch(node).variables.push(join.clone());
+    }
+    nodes.start_all();
+    nodes
 }
 
 /// One job in each of three states.
@@ -100,59 +132,49 @@ impl SampleJobs {
     }
 }
 
-mod release_01071ffd {
+mod release_ca49d8d6 {
     use super::*;
 
     #[test]
     fn is_upgraded_and_rolled_back_under_load() {
-        let old = Release::V0_8.binary();
+        let old = Release::V0_9.binary();
         let new = trellis_binary().expect("the binary was built");
         let mut nodes = Nodes::prepare(3, &old);
         nodes.start_all();
+        roll_out(&mut nodes, 3, &[&new, &old, &new], Release::V0_9.level);
         let sample_jobs = SampleJobs::put(nodes.address(0));
-        for program in [&new, &old, &new] {
-            for node in 0..3 {
-                replace_binary(&mut nodes, node, program);
-            }
-            assert_eq!(levels(&nodes), [Some(SERVING_LEVEL.into()); 3]);
-            sample_jobs.assert_unchanged(nodes.address(1));
-        }
-        nodes.admin(0, &["upgrade", "finish"]);
-        wait_for_level(&nodes, FEATURE_LEVEL);
-        replace_binary(&mut nodes, 0, &new);
+        finish_upgrade(&nodes);
+        replace_binary(&mut nodes, 3, 0, &new);
         sample_jobs.assert_unchanged(nodes.address(0));
     }
 
-    /// The first new node can serve only after the level has risen, which it must request from a
-    /// leader of the old release.
     #[test]
-    fn at_level_6_is_upgraded_without_an_outage() {
-        let old = Release::V0_8.binary();
+    fn at_level_7_is_upgraded_and_rolled_back_under_load() {
+        let old = Release::V0_9.binary();
         let new = trellis_binary().expect("the binary was built");
-        let mut nodes = Nodes::prepare(3, &old);
-        Release::V0_5.unpack(nodes.data_dir(0).parent().expect("a directory"));
-        nodes.list_initial_members = false;
-        let join = ("TRELLIS_JOIN".to_owned(), nodes.launch(0).peers.to_string());
-        for node in [1, 2] {
-            nodes.launch(node).variables.push(join.clone());
-        }
-        nodes.start_all();
-        let sample_jobs = SampleJobs::put(nodes.address(0));
-        assert_eq!(levels(&nodes), [Some(6); 3]);
+        let mut nodes = start_on_archive(3, &old, Release::V0_8);
+        roll_out(&mut nodes, 3, &[&new, &old, &new], Release::V0_8.level);
+        finish_upgrade(&nodes);
+        nodes.put_and_reserve(0, 2, "at the new level");
+    }
 
-        let first = (nodes.leader() + 1) % 3;
-        replace_binary(&mut nodes, first, &new);
-        wait_for_level(&nodes, SERVING_LEVEL);
-        replace_binary(&mut nodes, first, &old);
-        for node in 0..3 {
-            replace_binary(&mut nodes, node, &new);
-        }
-        sample_jobs.assert_unchanged(nodes.address(first));
+    /// A dead member keeps the level from rising, so an upgraded node must serve without that. It
+    /// takes five members to keep a majority while another one restarts.
+    #[test]
+    fn at_level_7_is_upgraded_and_rolled_back_while_a_member_is_down() {
+        let old = Release::V0_9.binary();
+        let new = trellis_binary().expect("the binary was built");
+        let mut nodes = start_on_archive(5, &old, Release::V0_8);
+        assert!(nodes.stop(4).success(), "{}", nodes.log(4));
+        roll_out(&mut nodes, 4, &[&new, &old], Release::V0_8.level);
+        nodes.start_node(4);
+        nodes.wait_until_ready();
+        nodes.put_and_reserve(0, 4, "after the return");
     }
 
     #[test]
     fn with_two_shards_is_upgraded_and_rolled_back_under_load() {
-        let old = Release::V0_8.binary();
+        let old = Release::V0_9.binary();
         let new = trellis_binary().expect("the binary was built");
         let mut shards = [0, 1].map(|shard| {
             let mut nodes = Nodes::prepare(3, &old);
@@ -186,7 +208,13 @@ mod release_01071ffd {
                     // One node of each shard, so that the load uses the link between them.
                     let addresses = shards.each_ref().map(|nodes| nodes.address((node + 1) % 3));
                     let load = Load::start(&addresses, &format!("g{shard}.load"), 2, 2);
-                    replace_binary_under(load.expect("clients"), &mut shards[shard], node, program);
+                    replace_binary_under(
+                        load.expect("clients"),
+                        &mut shards[shard],
+                        3,
+                        node,
+                        program,
+                    );
                 }
                 sample_jobs.assert_unchanged(shards[shard].address(0));
             }

@@ -38,8 +38,10 @@ impl Release {
     pub const V0_7: Self = Self::listed("0.7.0");
     /// Release 0.8.0.
     pub const V0_8: Self = Self::listed("0.8.0");
+    /// Release 0.9.0.
+    pub const V0_9: Self = Self::listed("0.9.0");
     /// The only release beside which this one works.
-    pub const PREVIOUS: Self = Self::V0_8;
+    pub const PREVIOUS: Self = Self::V0_9;
 
     /// Looks up a version in `tests/releases.txt`. A constant for a version that is not listed
     /// does not compile.

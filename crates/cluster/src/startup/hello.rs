@@ -25,7 +25,7 @@ use trellis_types::{Epoch, NodeId, manual_link};
 
 /// The major and minor version of the oldest release beside which this one works: the previous one
 /// (design 13.6).
-const OLDEST_PEER: (u32, u32) = (0, 8);
+const OLDEST_PEER: (u32, u32) = (0, 9);
 
 /// What this node's disk and configuration say about it, for comparison with the hello responses.
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ pub(crate) struct HelloResponse {
     pub from: NodeId,
     /// The responder's name.
     pub name: String,
-    /// The version of the responder's binary, such as `0.8.0`.
+    /// The version of the responder's binary, such as `0.10.0`.
     pub version: String,
     /// The cluster that the responder is bound to, if any.
     pub cluster: Option<ClusterId>,

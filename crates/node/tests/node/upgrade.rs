@@ -77,13 +77,13 @@ fn a_cluster_raises_itself_to_the_serving_level_before_it_accepts_clients() {
     cluster.put("n2", "job");
 }
 
-/// Asserts that `name` stops because `peer` runs 0.7.0, and has not taken part in Raft.
+/// Asserts that `name` stops because `peer` runs 0.8.0, and has not taken part in Raft.
 fn assert_refuses_old_peer(cluster: &Cluster, name: &str, peer: &str) {
     let members = cluster.node(name).cluster().clone();
     let message = cluster.block_on(name, members.stopped()).to_string();
     for part in [
-        &format!("{peer} runs Trellis 0.7.0"),
-        "upgrade the cluster to 0.8.0 first",
+        &format!("{peer} runs Trellis 0.8.0"),
+        "upgrade the cluster to 0.9.0 first",
         "stop all nodes",
     ] {
         assert!(message.contains(part), "{message}");
@@ -99,7 +99,7 @@ fn a_member_does_not_start_beside_an_old_peer() {
     cluster.wait_ready(&all);
 
     // The running nodes tolerate an old peer, which lets the test add one.
-    let current = std::mem::replace(&mut cluster.version, "0.7.0");
+    let current = std::mem::replace(&mut cluster.version, "0.8.0");
     cluster.kill("n3");
     cluster.start("n3");
     cluster.wait_ready(&all);
@@ -113,7 +113,7 @@ fn a_member_does_not_start_beside_an_old_peer() {
 #[test]
 fn a_new_node_does_not_join_an_old_cluster() {
     let mut cluster = Cluster::new(&["n1"]);
-    let current = std::mem::replace(&mut cluster.version, "0.7.0");
+    let current = std::mem::replace(&mut cluster.version, "0.8.0");
     cluster.start_all();
     cluster.wait_ready(&["n1"]);
 

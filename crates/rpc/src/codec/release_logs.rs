@@ -17,7 +17,7 @@ use super::{decode_batch, decode_leader_command};
 
 /// The feature level of the latest release. It equals [`FEATURE_LEVEL`] until a change needs a new
 /// level.
-const RELEASED_LEVEL: u32 = 7;
+const RELEASED_LEVEL: u32 = 8;
 
 // At most one level is unreleased, so raising the level twice requires a new log.
 const _: () = assert!(FEATURE_LEVEL <= RELEASED_LEVEL + 1);

@@ -1,7 +1,7 @@
 //! What protects a tenant and its neighbors during a move.
 
 use std::{
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{Read as _, Write as _},
     net::TcpStream,
     process::Command,
 };
@@ -9,11 +9,11 @@ use std::{
 use rand::{RngExt as _, SeedableRng as _, distr::Alphanumeric, rngs::StdRng};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use trellis_testkit::{Client, Release, user::text, wait_until};
+use trellis_testkit::{Client, user::text, wait_until};
 use trellis_wire::beanstalk::Request;
 
 use super::{MOVE, bodies, consumers::WebSocketWorker, tube, two_shards, two_shards_with};
-use crate::cli::{ChildGuard, Outcome, Shell, binary};
+use crate::cli::{Outcome, Shell, binary};
 
 const OTHER_MOVE: &str = "tubes relocate a.* --group 1 --dir other --yes";
 
@@ -385,37 +385,5 @@ fn a_websocket_serves_its_other_queues_and_closes_when_a_missing_one_is_back() {
         let totals = &shell.get(&format!("{other}/stats"))["totals"];
         assert_eq!(totals["delivered"], 1, "{totals}");
         assert_eq!(shell.get(other)["ready"], 0);
-    }
-}
-
-mod release_01071ffd {
-    use super::*;
-    use crate::cli::relocation::when_linked;
-
-    #[test]
-    fn its_interrupted_move_is_finished_with_the_retention_and_whole_failed_jobs() {
-        // That release can move a tenant only until the upgrade is finished.
-        let mut shell = Shell::with_server(&Release::V0_8.binary(), 2);
-        shell.cluster.replace_binary(&binary()).expect("an upgrade");
-        let shell = when_linked(shell);
-        shell.ok("queues create a.mail --retention 1h");
-        shell.ok("queues send a.mail 1");
-        shell.ok("queues create a.failing --history 1h --history-bytes 64KiB");
-        shell.give_up_on("a.failing", "2");
-        // History keeps only a prefix of a body that exceeds half of its limit.
-        shell.give_up_on("a.failing", &"x".repeat(40_000));
-        let mut old = shell.command(&Release::V0_8.binary(), b"");
-        old.args(MOVE.split(' ')).arg("--yes");
-        let mut command = ChildGuard(old.spawn().expect("it starts"));
-        let stderr = BufReader::new(command.0.stderr.take().expect("a pipe"));
-        let mut lines = stderr.lines().map(|line| line.expect("text"));
-        assert!(lines.any(|line| line.contains("reassigning")));
-        drop(command);
-
-        shell.relocate();
-        assert_eq!(bodies(&shell, "a.mail"), [1]);
-        assert_eq!(shell.get("a.mail")["settings"]["retention_s"], 3_600);
-        assert_eq!(shell.get("a.failing")["failed_jobs"], 1);
-        assert_serves(&shell, "a.mail");
     }
 }

@@ -12,7 +12,7 @@ use std::{
 
 use serde_json::{Value, json};
 use trellis_testkit::{
-    Client, Release,
+    Client,
     process::{Cluster, Nodes, temporary_dir},
     receiver::{Reaction, Receiver},
     user::{text, user_at},
@@ -112,20 +112,7 @@ impl Shell {
 
 #[test]
 fn a_move_keeps_settings_and_jobs_and_its_plan_names_what_it_loses() {
-    check_move(&two_shards(), false);
-}
-
-mod release_01071ffd {
-    use super::*;
-
-    #[test]
-    fn moves_a_tenant_unless_it_would_lose_order_or_failed_jobs() {
-        let shell = when_linked(Shell::with_server(&Release::V0_8.binary(), 2));
-        check_move(&shell, true);
-    }
-}
-
-fn check_move(shell: &Shell, has_old_nodes: bool) {
+    let shell = two_shards();
     let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
     for line in [
         "queues create a.ledger --per-key-ordered --max-retries 0 --dead-letter-queue a.z --create-dead-letter-queue",
@@ -154,23 +141,6 @@ fn check_move(shell: &Shell, has_old_nodes: bool) {
         shell.ok(line);
     }
     shell.give_up_on("a.failing", "10");
-    if has_old_nodes {
-        let refused = |reason| {
-            shell
-                .run(&format!("{MOVE} --yes"), "")
-                .expect_exit(1, reason)
-        };
-        refused("a.failing would lose its failed jobs");
-        let dismiss = "/queues/a.failing/failed-jobs/dismiss";
-        shell
-            .api()
-            .expect_ok("POST", dismiss, json!({ "all": true }));
-        refused("a.ledger would lose the order of its keys");
-        let unordered = json!({ "per_key": { "ordered": false } });
-        shell
-            .api()
-            .expect_ok("PATCH", "/queues/a.ledger", unordered);
-    }
     let failed_jobs = || {
         let found = shell.get("a.failing/search?state=failed&unresolved=true");
         let messages = found["messages"].as_array().expect("messages").iter();
@@ -179,7 +149,7 @@ fn check_move(shell: &Shell, has_old_nodes: bool) {
         kept.collect::<Vec<_>>()
     };
     let failed_before = failed_jobs();
-    assert_eq!(failed_before.is_empty(), has_old_nodes);
+    assert_eq!(failed_before.len(), 1);
     let queues = [
         "a.ledger", "a.z", "a.closed", "a.paused", "a.sqs", "a.hook", "a.stays", "b.other",
     ];

@@ -23,6 +23,16 @@ impl ReleaseFixture {
         }
     }
 
+    pub(super) fn assert_failed_payments_can_be_retried(&self) {
+        assert_eq!(self.get("/queues/payments")["failed_jobs"], 2);
+        self.retry_failed_payments();
+        assert_includes(
+            &json!(self.pull("payments")),
+            &json!([{ "body": { "place": "stored" } }, { "body": { "place": "logged" } }]),
+            "the dismissed job is not retried",
+        );
+    }
+
     fn retry_failed_payments(&self) {
         self.api.expect_ok(
             "POST",
@@ -48,14 +58,7 @@ pub(super) fn check_data_directory(release: Release) -> ReleaseFixture {
     assert_eq!(fixture.assert_responses("level-6/responses.json"), 1);
     assert_eq!(fixture.assert_responses("level-6/history.json"), 5);
     fixture.assert_uncopied_bodies_are_intact();
-
-    assert_eq!(fixture.get("/queues/payments")["failed_jobs"], 2);
-    fixture.retry_failed_payments();
-    assert_includes(
-        &json!(fixture.pull("payments")),
-        &json!([{ "body": { "place": "stored" } }, { "body": { "place": "logged" } }]),
-        "the dismissed job is not retried",
-    );
+    fixture.assert_failed_payments_can_be_retried();
     fixture
 }
 

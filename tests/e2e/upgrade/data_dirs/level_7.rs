@@ -1,4 +1,4 @@
-//! The archives of releases 0.6.0 to 0.8.0, which also have an expired failed job, a period for
+//! The archives of releases from 0.6.0 on, which also have an expired failed job, a period for
 //! failed jobs, and a token that converts tubes. See `tests/folders/level-7.sh`.
 
 use trellis_testkit::Release;
@@ -8,7 +8,7 @@ use super::{ReleaseFixture, level_6};
 const TEN_YEARS_S: u64 = 3_650 * 24 * 60 * 60;
 
 impl ReleaseFixture {
-    fn assert_level_7_state(&self) {
+    pub(super) fn assert_level_7_state(&self) {
         let settings = &self.get("/queues/auto.kept")["settings"];
         assert_eq!(settings["failed_history_s"], TEN_YEARS_S);
 
@@ -50,7 +50,7 @@ fn the_backup_of_0_8_0_is_restored() {
     check_backup(Release::V0_8);
 }
 
-fn check_data_directory(release: Release) {
+pub(super) fn check_data_directory(release: Release) {
     let fixture = level_6::check_data_directory(release);
     fixture.assert_level_7_state();
     let queue = fixture.get("/queues/auto.expired");

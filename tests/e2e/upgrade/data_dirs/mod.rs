@@ -6,6 +6,7 @@ mod level_4;
 mod level_5;
 mod level_6;
 mod level_7;
+mod level_8;
 
 use std::{fs, net::SocketAddr, path::PathBuf};
 
@@ -40,7 +41,7 @@ const VOLATILE: [&str; 21] = [
     "workers_found",
     "workers_wanted",
     "examined",
-    // A restore changes these counts, so `level_6` and `level_7` check them separately.
+    // A restore changes these counts, so `level_6` and later modules check them separately.
     "failed_jobs",
     "expired_failed_jobs",
 ];
@@ -52,6 +53,8 @@ struct ReleaseFixture {
     /// The node's API address.
     address: SocketAddr,
     api: User<'static>,
+    /// The feature level at which the node serves the archive's data directory.
+    level: u32,
 }
 
 impl ReleaseFixture {
@@ -77,6 +80,7 @@ impl ReleaseFixture {
             directory,
             address: api,
             api: user_at(api),
+            level: release.level.max(SERVING_LEVEL),
         }
     }
 
@@ -119,12 +123,12 @@ impl ReleaseFixture {
         expected.len()
     }
 
-    /// Kills and restarts the node, which has raised its level. The data must still be intact.
+    /// Kills and restarts the node, which may have raised its level. The data must still be intact.
     fn restart(&mut self) {
-        assert_eq!(self.nodes.status(0)["feature_level"], SERVING_LEVEL);
+        assert_eq!(self.nodes.status(0)["feature_level"], self.level);
         self.nodes.kill(0);
         self.nodes.start_all();
-        let format = format!("trellis {}\n", SERVING_LEVEL + 1);
+        let format = format!("trellis {}\n", self.level + 1);
         assert_eq!(self.file("node-0/FORMAT"), format);
         self.assert_intact();
     }

@@ -2,6 +2,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
+    ops::Range,
     path::{Path, PathBuf},
     process::{Command, ExitStatus},
 };
@@ -200,14 +201,17 @@ impl Nodes {
 
     /// Waits until every node reports that it is ready and accepts connections. Panics after 30 s.
     pub fn wait_until_ready(&self) {
-        wait_until("all nodes to be ready", || {
-            let statuses: Vec<_> = (0..self.nodes.len())
-                .map(|node| self.status(node))
-                .collect();
+        self.wait_until_some_are_ready(0..self.nodes.len());
+    }
+
+    /// Like [`Self::wait_until_ready`], for only these nodes.
+    pub fn wait_until_some_are_ready(&self, nodes: Range<usize>) {
+        wait_until("the nodes to be ready", || {
+            let statuses: Vec<_> = nodes.clone().map(|node| self.status(node)).collect();
             let ready = statuses.iter().all(|node| node["ready"] == true);
             // The client port opens shortly after the node reports that it is ready.
             let accepts_clients = |node| TcpStream::connect(self.address(node)).is_ok();
-            if ready && (0..statuses.len()).all(accepts_clients) {
+            if ready && nodes.clone().all(accepts_clients) {
                 Ok(())
             } else {
                 let logs = self.nodes.iter().map(|process| process.log_tail(10));

@@ -263,7 +263,7 @@ fn only_a_peer_before_the_previous_release_is_refused() {
         };
         decide(&restarted(), [leader, follower])
     };
-    for version in ["0.1.0", "0.7.0", "0.7.12"] {
+    for version in ["0.1.0", "0.8.0", "0.8.12"] {
         let error = HelloError::OldPeer {
             peer: "n3".to_owned(),
             version: version.to_owned(),
@@ -275,7 +275,12 @@ fn only_a_peer_before_the_previous_release_is_refused() {
         .lines()
         .last()
         .and_then(|row| row.split(' ').next());
-    for version in [previous.expect("a release"), "0.100.0", "1.0.0-rc.1"] {
+    for version in [
+        previous.expect("a release"),
+        "0.10.0",
+        "0.100.0",
+        "1.0.0-rc.1",
+    ] {
         assert!(
             matches!(beside(version), HelloDecision::Participate(_)),
             "{version}"
