@@ -68,18 +68,17 @@ pub fn rewrite(file: &File, text: &str) -> io::Result<()> {
             text::FILE_BYTES_MAX
         )));
     }
+    let mut old = vec![0; file.metadata()?.len() as usize];
+    file.read_exact_at(&mut old, 0)?;
     // The new text is padded to the old length, so that the file is valid even if it is read before
     // the truncation.
-    let old_length = file.metadata()?.len();
-    let mut padded = text.as_bytes().to_vec();
-    padded.resize(text.len().max(old_length as usize), b'\n');
-    let (overwritten, appended) = padded.split_at(old_length as usize);
-    // The file grows first, so that a full disk leaves it unchanged.
-    if let Err(error) = file.write_all_at(appended, old_length) {
-        file.set_len(old_length)?;
+    let padded = text.to_owned() + &"\n".repeat(old.len().saturating_sub(text.len()));
+    if let Err(error) = file.write_all_at(padded.as_bytes(), 0) {
+        // Half an entry, as on a full disk, would make the whole file invalid.
+        file.set_len(old.len() as u64)?;
+        file.write_all_at(&old, 0)?;
         return Err(error);
     }
-    file.write_all_at(overwritten, 0)?;
     file.set_len(text.len() as u64)?;
     file.sync_all()
 }
@@ -146,17 +145,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_addition_has_the_encoding_of_the_file() {
-        let saved: [&[u8]; 4] = [
-            b"a\n",
-            b"\xef\xbb\xbfa\n",
-            b"\xff\xfea\0\n\0",
-            b"\xfe\xff\0a\0\n",
-        ];
+    fn a_file_of_any_encoding_and_length_is_rewritten_in_utf_8() {
+        let saved: [&[u8]; 4] = [b"", b"a\n", b"\xef\xbb\xbfa\n", b"\xff\xfea\0\n\0"];
         for saved in saved {
-            let mut bytes = saved.to_vec();
-            bytes.extend(encode("ü", [saved[0], saved[1]]));
-            assert_eq!(text::read(bytes.as_slice()).expect("text"), "a\nü");
+            let file = tempfile::NamedTempFile::new().expect("a file");
+            std::fs::write(&file, saved).expect("a write");
+            rewrite(file.as_file(), "a\nü").expect("a rewrite");
+            assert_eq!(std::fs::read_to_string(&file).expect("UTF-8"), "a\nü");
         }
     }
 
