@@ -146,10 +146,9 @@ pub struct Schedule {
     pub name: String,
     /// The version, also sent as the ETag. It changes with the settings, the URL and `paused`, but
     /// not with a run. Versions have no order.
-    // The directory of an interrupted move can hold schedules without it.
-    #[serde(default)]
-    #[schema(required = true)]
-    pub version: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u64, required = false)]
+    pub version: Option<u64>,
     /// The cron expression.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]

@@ -203,8 +203,9 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
     let mut request = PutSchedule::request(path, schedule);
     request.query.dry_run = args.dry_run;
     // The request repeats the omitted settings, so it would undo a later change of them.
-    if !args.dry_run {
-        let version = current.map_or(0, |current| current.version);
+    if !args.dry_run
+        && let Some(version) = current.map_or(Some(0), |current| current.version)
+    {
         request.precondition = Precondition::Version(version);
     }
     let response = match client.call(&request) {

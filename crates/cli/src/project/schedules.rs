@@ -124,12 +124,12 @@ pub(super) fn plan(
     }
     // The request repeats the settings that the file omits, so it would undo a later change of
     // them. A step that changes the schedule's own queue may change the version itself.
-    if let Some(current) = &current
+    if let Some(version) = current.as_ref().and_then(|schedule| schedule.version)
         && queues
             .iter()
             .all(|step| step.name != webhook_queue || step.change == Change::None)
     {
-        request.precondition = Precondition::Version(current.version);
+        request.precondition = Precondition::Version(version);
     }
     let url = if current.is_some() && request.body.url.is_some() {
         client

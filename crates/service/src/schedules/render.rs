@@ -42,7 +42,7 @@ pub(super) fn schedule(
     let shown = shown_body(&body);
     Schedule {
         name: name.to_owned(),
-        version: version_of(local, name, schedule),
+        version: Some(version_of(local, name, schedule)),
         cron,
         zone,
         at,
@@ -78,7 +78,7 @@ pub(super) fn schedule(
 /// Adds the ETag.
 pub(super) fn reply(schedule: Schedule) -> Reply<Schedule> {
     let version = schedule.version;
-    Reply::from(schedule).with_version(Some(version))
+    Reply::from(schedule).with_version(version)
 }
 
 /// Returns the field `body` of a response, which is required even if the body cannot be embedded.
