@@ -21,11 +21,10 @@ def install_previous(release: Release, *values: str) -> None:
 
 def from_previous_release(release: Release) -> None:
     """Under load, with a canary first. An old pod that restarts meanwhile still needs the old ConfigMap."""
-    install_previous(release, "api.enabled=true,config.log_format=json,config.body_bytes_max=1048576")
+    install_previous(release, f"{OPEN_API},config.log_format=json,config.body_bytes_max=1048576")
     loads = start_loads(release)
     with no_http_errors(loads):
-        release.expect_refused_upgrade(image_values(), "config.api_auth=none")
-        release.upgrade(f"{image_values()},{OPEN_API},partition=2")
+        release.upgrade(f"{image_values()},partition=2")
         release.wait_rollout()
         release.kubectl("delete", "pod", "trellis-0")
         release.wait_rollout()

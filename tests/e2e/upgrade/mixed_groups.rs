@@ -385,6 +385,7 @@ impl CrossGroupClient {
             "name",
             &self.name,
         );
+        assert_eq!(self.call("GET /queues/{queue}/schedules")["count"], 1);
         self.call("POST /schedules/{schedule}/pause");
         assert_eq!(self.call("GET /schedules/{schedule}")["paused"], true);
         self.call("POST /schedules/{schedule}/resume");
@@ -422,7 +423,10 @@ impl CrossGroupClient {
         assert_eq!(timeline["exits"][0]["queue"], self.name, "{timeline}");
         let resend = "POST /queues/{queue}/messages/{id}/resend";
         self.call_with_id(resend, &id, Value::Null);
-        assert_eq!(self.queue_at_owner()["ready"], 1);
+        self.send("POST /queues/{queue}/resend", json!({"ids": [id]}));
+        let copy = "POST /queues/{queue}/messages/{id}/copy";
+        self.call_with_id(copy, &id, json!({"key": "edited"}));
+        assert_eq!(self.queue_at_owner()["ready"], 3);
     }
 
     fn check_tokens(&self) {

@@ -101,7 +101,7 @@ pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Resul
 /// Finds the schedules that send to a queue.
 pub(crate) fn schedules_of(client: &Client, name: &TubeName) -> Result<QueueSchedules, Failure> {
     let request = CountSchedules::request(name.clone(), ());
-    Ok(client.call(&request)?.parse()?)
+    client.call(&request)?.parse()
 }
 
 fn describe_schedules(

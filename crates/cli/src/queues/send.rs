@@ -166,8 +166,8 @@ impl<'a> Sender<'a> {
             labels: parse_labels(&args.labels)?,
             client: args.common.connect()?,
             queue: queue_name(&args.queue)?,
-            // With an idempotency key, JSON is sent trimmed as in earlier releases, because a repeated
-            // request must be identical whichever release sends it.
+            // With an idempotency key, JSON is sent trimmed as in earlier releases, because a
+            // repeated request must be identical whichever release sends it.
             keeps_whitespace: args.raw || args.idempotency_key.is_none(),
         })
     }

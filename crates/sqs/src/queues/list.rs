@@ -65,7 +65,11 @@ pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List
     if cx.caller.is_forwarded() {
         return Ok(List::Names(names));
     }
-    let raw = cx.to_forwarded_read(&request);
+    // Without `MaxResults`, a node of 0.9.0 would return all its matches.
+    let raw = cx.to_forwarded_read(&ListQueues {
+        max_results: request.max_results.or(Some(RESULTS_MAX.into())),
+        ..request
+    });
     let (lists, _permit) = query_other_lists::<Vec<String>>(cx.local, cx.caller, &raw).await?;
     for (group, found) in lists {
         // Fail if a group is missing, because a partial list would make tools believe that queues

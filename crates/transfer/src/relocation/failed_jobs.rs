@@ -88,8 +88,8 @@ pub(super) fn import(
         let path = directory.path().join(file);
         read_failed_jobs(&path, |mut jobs| {
             jobs.retain(|job| copy.failed_jobs.contains_key(&id(job)) && seen.insert(id(job)));
-            // Only a directory that release 0.8.0 wrote can have such a copy. A retry would run part
-            // of the body.
+            // Only a directory that release 0.8.0 wrote can have such a copy. A retry would run
+            // part of the body.
             for job in jobs.iter().filter(|job| !job.has_body()) {
                 notice(&format!(
                     "warning: the failed job {} of {} does not move, because history has not kept its body",

@@ -147,12 +147,6 @@ impl Cluster {
         Self::builder().binary(binary).nodes(nodes).start()
     }
 
-    /// Restarts all nodes with another binary, which leaves the feature level unchanged.
-    pub fn replace_binary(&mut self, binary: &Path) -> io::Result<()> {
-        self.options.binary = Some(binary.to_owned());
-        self.kill_all_and_restart()
-    }
-
     /// Sends SIGKILL to all nodes, then restarts the cluster with the same ports and data, and
     /// waits until it is ready.
     pub fn kill_all_and_restart(&mut self) -> io::Result<()> {
