@@ -43,14 +43,7 @@ impl Template {
                 }
                 '{' => {
                     let (inner, times, length) = parse_repetition(rest)?;
-                    for _ in 0..times {
-                        for piece in &inner.0 {
-                            match piece {
-                                Piece::Bytes(bytes) => template.push(bytes),
-                                Piece::Variable { .. } => template.0.push(piece.clone()),
-                            }
-                        }
-                    }
+                    template.push_repeated(&inner, times);
                     rest = &rest[length..];
                 }
                 '$' => {
@@ -80,6 +73,19 @@ impl Template {
             }
         }
         Ok(template)
+    }
+
+    fn push_repeated(&mut self, inner: &Self, times: usize) {
+        // Scripts repeat one byte millions of times, which takes seconds piece by piece.
+        if let [Piece::Bytes(bytes)] = inner.0.as_slice() {
+            return self.push(&bytes.repeat(times));
+        }
+        for piece in std::iter::repeat_n(&inner.0, times).flatten() {
+            match piece {
+                Piece::Bytes(bytes) => self.push(bytes),
+                Piece::Variable { .. } => self.0.push(piece.clone()),
+            }
+        }
     }
 
     /// Returns this template followed by literal `bytes`.
