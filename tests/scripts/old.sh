@@ -41,7 +41,7 @@ if [ ! -x "$program" ]; then
     (cd "$CARGO_TARGET_DIR/debug" && flock .cargo-lock tar -c --exclude='build/trellis*' build | tar -x -C "$target/debug")
     # With today's profiles, which end the manifest, the copied dependencies are up to date.
     sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
-    sed -n '/^\[profile\./,$p' Cargo.toml >>"$source/Cargo.toml"
+    sed -n '/# current build only$/d; /^\[profile\./,$p' Cargo.toml >>"$source/Cargo.toml"
     # A release with another build script may not find the cached RocksDB. These variables make Cargo rebuild the bindings.
     if ! git diff --quiet "$commit" -- crates/store/build; then
         version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/.*+\(.*\)"$/\1/p;}' "$source/Cargo.lock")
@@ -50,8 +50,8 @@ if [ ! -x "$program" ]; then
             [ ! -e "$library" ] || export ROCKSDB_COMPILE=0 ROCKSDB_LIB_DIR="${library%/*}"
         done
     fi
-    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_TARGET_DIR=$target sh tests/scripts/cargo.sh build --package trellis --bin trellis \
-        --manifest-path "$source/Cargo.toml" --locked >&2
+    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1 CARGO_TARGET_DIR=$target \
+        sh tests/scripts/cargo.sh build --package trellis --bin trellis --manifest-path "$source/Cargo.toml" --locked >&2
     # Whoever sees the file sees all of it.
     strip -o "$program.$$" "$target/debug/trellis"
     mv "$program.$$" "$program"

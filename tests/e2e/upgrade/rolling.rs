@@ -51,7 +51,8 @@ fn levels(nodes: &Nodes, running: usize) -> Vec<Option<u64>> {
 }
 
 /// Gives the first `running` nodes each of `programs` in turn. The level must stay as it is.
-fn roll_out(nodes: &mut Nodes, running: usize, programs: &[&Path], level: u32) {
+/// Returns the jobs that it has put before.
+fn roll_out(nodes: &mut Nodes, running: usize, programs: &[&Path], level: u32) -> SampleJobs {
     let sample_jobs = SampleJobs::put(nodes.address(0));
     for program in programs {
         for node in 0..running {
@@ -60,6 +61,7 @@ fn roll_out(nodes: &mut Nodes, running: usize, programs: &[&Path], level: u32) {
         assert_eq!(levels(nodes, running), vec![Some(level.into()); running]);
         sample_jobs.assert_unchanged(nodes.address(1));
     }
+    sample_jobs
 }
 
 fn finish_upgrade(nodes: &Nodes) {
@@ -141,21 +143,10 @@ mod release_ca49d8d6 {
         let new = trellis_binary().expect("the binary was built");
         let mut nodes = Nodes::prepare(3, &old);
         nodes.start_all();
-        roll_out(&mut nodes, 3, &[&new, &old, &new], Release::V0_9.level);
-        let sample_jobs = SampleJobs::put(nodes.address(0));
+        let sample_jobs = roll_out(&mut nodes, 3, &[&new, &old, &new], Release::V0_9.level);
         finish_upgrade(&nodes);
         replace_binary(&mut nodes, 3, 0, &new);
         sample_jobs.assert_unchanged(nodes.address(0));
-    }
-
-    #[test]
-    fn at_level_7_is_upgraded_and_rolled_back_under_load() {
-        let old = Release::V0_9.binary();
-        let new = trellis_binary().expect("the binary was built");
-        let mut nodes = start_on_archive(3, &old, Release::V0_8);
-        roll_out(&mut nodes, 3, &[&new, &old, &new], Release::V0_8.level);
-        finish_upgrade(&nodes);
-        nodes.put_and_reserve(0, 2, "at the new level");
     }
 
     /// A dead member keeps the level from rising, so an upgraded node must serve without that. It
@@ -219,6 +210,20 @@ mod release_ca49d8d6 {
                 sample_jobs.assert_unchanged(shards[shard].address(0));
             }
         }
+    }
+}
+
+mod nightly {
+    use super::*;
+
+    #[test]
+    fn at_level_7_is_upgraded_and_rolled_back_under_load() {
+        let old = Release::V0_9.binary();
+        let new = trellis_binary().expect("the binary was built");
+        let mut nodes = start_on_archive(3, &old, Release::V0_8);
+        roll_out(&mut nodes, 3, &[&new, &old, &new], Release::V0_8.level);
+        finish_upgrade(&nodes);
+        nodes.put_and_reserve(0, 2, "at the new level");
     }
 }
 

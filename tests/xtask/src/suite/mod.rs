@@ -55,8 +55,9 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
     let unused = tiers.unused_packages(is_selected);
     let tests = list(root, &unused)?;
     let groups = tiers.assign(&tests, &unused).context(TIERS_FILE)?;
-    // A filter may name tests of a package that was not built. CI builds all of them.
-    if unused.is_empty() {
+    // A filter may name tests of a package that was not built. CI builds all but the benchmarks,
+    // which no filter names by a module.
+    if unused.iter().all(|package| *package == "trellis-bench") {
         let config = std::fs::read_to_string(root.join(NEXTEST_FILE)).context(NEXTEST_FILE)?;
         schedule::check_filters(&config, &tests).context(NEXTEST_FILE)?;
     }
