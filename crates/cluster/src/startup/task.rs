@@ -213,6 +213,12 @@ async fn hello_round(
     }
     for member in members.iter().filter(|member| member.id != local.id) {
         targets.insert(member.address.clone(), member.id);
+        // Without a leader, no membership records the address to which a member has moved.
+        if let Some(consensus) = context.consensus.get()
+            && let Some(announced) = consensus.address_of(member.id)
+        {
+            targets.insert(announced, member.id);
+        }
     }
     let calls = targets.iter().map(async |(address, id)| {
         let result = send_hello(context, *id, address).await;
