@@ -229,7 +229,7 @@ fn format_upgrade(upgrade: &UpgradeStatus) -> String {
         None => " after one day".to_owned(),
     };
     format!(
-        "to level {level}{when}, or immediately with `trellis upgrade finish`; until then, any node can be downgraded"
+        "to level {level}{when}, or immediately with `trellis upgrade finish`; until then, any node can return to the previous release"
     )
 }
 
