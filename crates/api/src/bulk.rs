@@ -121,6 +121,9 @@ pub enum Verb {
     /// Move them to another queue or plain tube. A buried message becomes ready there, so it is
     /// moved only if `ids` names it or the selection has the state `dead`.
     Move,
+    /// Make jobs in flight ready if no connected worker holds them. This counts no failure. If a
+    /// job's worker is still running, the job runs twice.
+    Release,
 }
 
 /// The progress of an action.
@@ -199,6 +202,8 @@ pub enum SkipReason {
     Buried,
     /// It is not a dead letter, so it has no queue to return to.
     NotDeadLetter,
+    /// It is not in flight, or its worker is connected or has a lease.
+    NotOrphaned,
     /// The queue to which it would return is closed.
     SourceClosed,
     /// The queue to which it would return does not exist.

@@ -93,6 +93,11 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u64, required = false)]
     pub lease_ends_in_ms: Option<u64>,
+    /// Whether the job is in flight although its beanstalkd worker has lost its connection. Omitted
+    /// if it is false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub orphaned: bool,
     /// The message key.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]

@@ -71,15 +71,22 @@ pub struct Route {
     pub is_conditional: bool,
     /// Whether the request body has the larger size limit of imports, copies and failure reports.
     pub is_large: bool,
+    /// Whether the request has new jobs, so that its size limit grows with `body_bytes_max`.
+    pub has_jobs: bool,
 }
 
 impl Route {
-    /// The size limit of its request body.
-    pub fn request_bytes_max(&self) -> usize {
+    /// The size limit of its request body on a node with this `body_bytes_max`.
+    pub fn request_bytes_max(&self, body_bytes_max: usize) -> usize {
+        use trellis_types::limits::{API_REQUEST_BYTES_MAX, MESSAGE_BODY_BYTES_MAX};
+
         if self.is_large {
             crate::import::IMPORT_REQUEST_BYTES_MAX
+        } else if self.has_jobs {
+            // Base64 adds a third, and some encoders escape its slashes.
+            API_REQUEST_BYTES_MAX + body_bytes_max.saturating_sub(MESSAGE_BODY_BYTES_MAX) * 3 / 2
         } else {
-            trellis_types::limits::API_REQUEST_BYTES_MAX
+            API_REQUEST_BYTES_MAX
         }
     }
 }

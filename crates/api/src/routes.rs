@@ -87,6 +87,7 @@ macro_rules! routes {
                         workload: Workload::$workload,
                         is_conditional: false,
                         is_large: false,
+                        has_jobs: false,
                     };
                     $(route.$flag = true;)*
                     route
@@ -242,10 +243,10 @@ routes! {
     /// Send messages
     ///
     /// Each message of a batch is accepted or refused individually, so check each `status`. A batch
-    /// has up to 100 messages and 256 KiB of bodies. A W3C `traceparent` header becomes a label of
-    /// each message.
+    /// has up to 100 messages and 256 KiB of bodies, or `body_bytes_max` if that is more. A W3C
+    /// `traceparent` header becomes a label of each message.
     SendMessages(TubeName, (), NewMessages) -> SentMessages {
-        post "/v1/queues/{queue}/messages", Produce on Queue at QueueOwner as Command;
+        post "/v1/queues/{queue}/messages", Produce on Queue at QueueOwner as Command, has_jobs;
         send_messages(tag = "messages", params(QueuePath, IdempotencyKey), request_body = NewMessages)
         200 (body = SentMessages)
     }
@@ -255,7 +256,7 @@ routes! {
     /// Works like beanstalkd's `put`, and so creates a plain tube if the name is unknown. It takes
     /// no idempotency key.
     PutJob(TubeName, (), NewJob) -> InsertedJob {
-        post "/v1/queues/{queue}/put", Produce on Queue at QueueOwner as Command;
+        post "/v1/queues/{queue}/put", Produce on Queue at QueueOwner as Command, has_jobs;
         put_job(tag = "messages", params(QueuePath), request_body = NewJob)
         200 (body = InsertedJob)
     }
@@ -438,7 +439,7 @@ routes! {
         200 (body = Selection)
     }
 
-    /// Delete, retry, redrive or move messages
+    /// Delete, retry, redrive, move or release messages
     ///
     /// One request changes up to 10,000 messages atomically and reports how many are `left`. A
     /// larger selection proceeds by 1,000 per request. If the messages do not all fit into their

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use trellis_queue::managed::MessageView;
-use trellis_types::{Timestamp, limits};
+use trellis_types::{SessionId, Timestamp, limits};
 use utoipa::ToSchema;
 
 use crate::{
@@ -56,6 +56,9 @@ pub struct Filter {
     /// that holds them. [`Self::matches`] cannot check this condition.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub except_sources: Option<String>,
+    /// Whether the message is in flight without a connected worker.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub orphaned: bool,
     /// Fields of the form `label.NAME`, until [`Self::check`] moves them to `labels`.
     #[serde(flatten)]
     pub flat_labels: BTreeMap<String, String>,
@@ -98,6 +101,9 @@ pub(crate) struct FilterSchema {
     /// finds each dead letter once.
     #[schema(value_type = String, required = false)]
     except_sources: String,
+    /// Selects only the jobs in flight whose beanstalkd worker has lost its connection.
+    #[schema(required = false)]
+    orphaned: bool,
 }
 
 impl Filter {
@@ -142,7 +148,7 @@ impl Filter {
         for (name, value) in std::mem::take(&mut self.flat_labels) {
             if !self.add_param(&name, &value)? {
                 let detail = format!(
-                    "unknown filter field {name:?}; expected key, name, text, labels, label.NAME, reason, error, cause, older_s or except_sources"
+                    "unknown filter field {name:?}; expected key, name, text, labels, label.NAME, reason, error, cause, older_s, except_sources or orphaned"
                 );
                 return Err(Problem::malformed(&format!("filter.{name}"), detail));
             }
@@ -224,6 +230,7 @@ impl Filter {
         let age = now.seconds_since(message.created);
         self.key.is_none() | (self.key == message.key)
             && self.reason.is_none() | (self.reason == reason)
+            && (!self.orphaned || message.holder == Some(SessionId::ORPHAN))
             && self.older_s.is_none_or(|min| age >= min)
             && self.labels.iter().all(has_label)
             && self

@@ -90,7 +90,8 @@ pub struct NewMessages {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewMessage {
-    /// Any JSON value, up to 128 KiB. Its text is stored unchanged.
+    /// Any JSON value, up to 128 KiB or `body_bytes_max`, whichever is more. Its text is stored
+    /// unchanged.
     #[serde(
         default,
         deserialize_with = "present",

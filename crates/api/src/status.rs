@@ -49,8 +49,8 @@ pub enum QueueCondition {
     ReceiverFailing,
     /// It has recently discarded messages that exhausted their retries, were rejected or expired.
     Dropping,
-    /// Messages are ready, and the workers have neither taken, settled nor extended one for longer
-    /// than its timeout.
+    /// Messages are ready, and workers whose deliveries have no timeout have neither taken nor
+    /// settled one for longer than the queue's timeout.
     Stalled,
     /// A noticeable share of the queue's recent jobs, or of its recent jobs with one name, has
     /// failed and is unresolved.

@@ -121,6 +121,11 @@ pub struct Workers {
 pub struct ActiveWorker {
     /// The worker's identity.
     pub worker: Worker,
+    /// Whether this entry stands for beanstalkd connections that have ended while they held jobs.
+    /// Omitted if it is false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub disconnected: bool,
     /// Up to 20 queues in which the worker holds messages, waits for them or polls for them.
     pub queues: Vec<String>,
     /// The number of its connections that wait for a message.
@@ -146,4 +151,8 @@ pub struct HeldMessage {
     pub since: String,
     /// Milliseconds since the delivery began.
     pub running_ms: u64,
+    /// If its worker is disconnected, the milliseconds until the message is ready again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u64, required = false)]
+    pub returns_in_ms: Option<u64>,
 }

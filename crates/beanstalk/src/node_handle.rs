@@ -70,6 +70,9 @@ pub trait SessionHandle: Send + Sync + 'static {
     /// Reports that the client is a proxy, which may resume the session elsewhere.
     fn make_resumable(&self) -> SessionJobs;
 
+    /// Reports that Trellis may close the connection while the client is still working.
+    fn expect_interruption(&self);
+
     /// Returns the request that moves the resumable session `key` to this session.
     fn resume_request(&self, key: SessionKey, request: ResumeRequest) -> SessionRequest;
 }
@@ -148,6 +151,10 @@ impl SessionHandle for Session {
 
     fn make_resumable(&self) -> SessionJobs {
         Session::make_resumable(self)
+    }
+
+    fn expect_interruption(&self) {
+        Session::expect_interruption(self);
     }
 
     fn resume_request(&self, key: SessionKey, request: ResumeRequest) -> SessionRequest {

@@ -42,7 +42,7 @@ impl DrainProgress {
     pub(crate) fn try_start(&mut self, job_limit: Duration) -> bool {
         let first = !std::mem::replace(&mut self.is_started, true);
         if first {
-            self.step = Some("begins".to_owned());
+            self.step = Some("starting the drain".to_owned());
             self.is_needed = true;
             self.job_limit = job_limit;
         }

@@ -95,9 +95,9 @@
 
 /** @typedef {{protocol: 'beanstalk' | 'http' | 'websocket' | 'webhook' | 'sqs' | 'unknown', address: string, name?: string, token?: string}} Worker */
 
-/** @typedef {{id: string, queue: string, since: string, running_ms: number}} HeldMessage */
+/** @typedef {{id: string, queue: string, since: string, running_ms: number, returns_in_ms?: number}} HeldMessage */
 
-/** @typedef {{worker: Worker, queues: string[], waiting: number, polling?: number, in_flight: number, messages: HeldMessage[]}} ActiveWorker */
+/** @typedef {{worker: Worker, disconnected?: boolean, queues: string[], waiting: number, polling?: number, in_flight: number, messages: HeldMessage[]}} ActiveWorker */
 
 /** @typedef {{workers: ActiveWorker[], more: boolean, silent_groups?: number[]}} Workers */
 

@@ -1,5 +1,5 @@
-//! Tests that a slow node ends the HTTP and WebSocket connections that were open before, and that
-//! an overloaded node keeps them.
+//! Tests that a slow or stopping node ends the HTTP and WebSocket connections that were open before,
+//! and that an overloaded node keeps them.
 
 use std::{
     io::{Read as _, Write as _},
@@ -98,6 +98,37 @@ fn an_idle_worker_is_told_to_reconnect() {
             }
         };
         assert_eq!(frame.map(|frame| frame.code), Some(CloseCode::Away));
+    }
+}
+
+#[test]
+fn a_stopping_node_closes_an_adf_socket_instead_of_refusing_its_push() {
+    let (cluster, [api, adf]) = start();
+    let handshake = tungstenite::client(format!("ws://{adf}/queue/json"), connect(adf));
+    let (mut socket, _) = handshake.expect("a WebSocket");
+    let mut push = || {
+        let request = r#"{"requestid":"1","action":"rpush","queue":"q","body":"x"}"#;
+        socket.send(request.into()).expect("it reads");
+        let mut frames = std::iter::repeat_with(|| socket.read().expect("a frame"));
+        frames.find(|frame| !frame.is_ping()).expect("a frame")
+    };
+    assert!(push().to_string().contains(r#""result":"ok""#));
+
+    // An unfinished request keeps the node in the last stage of its stop.
+    let mut unfinished = connect(api);
+    let head = "POST /v1/queues/q/put HTTP/1.1\r\nhost: 127.0.0.1\r\ncontent-length: 2\r\nexpect: 100-continue\r\n\r\n";
+    assert!(response_head(&mut unfinished, head.as_bytes()).starts_with("HTTP/1.1 100"));
+    let node = cluster.node("a");
+    cluster.block_on("a", async {
+        let stopping = node.clone();
+        tokio::spawn(async move { stopping.data_plane().close_sessions(WAIT_TIMEOUT).await });
+        while !node.data_plane().refuses_requests() {
+            tokio::task::yield_now().await;
+        }
+    });
+    match push() {
+        Message::Close(Some(frame)) => assert_eq!(frame.code, CloseCode::Away),
+        other => panic!("not a close frame: {other}"),
     }
 }
 

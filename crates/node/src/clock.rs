@@ -321,6 +321,19 @@ impl ClusterClock {
         (clock, start)
     }
 
+    /// Returns how long before `cluster_time` this node or a peer last had a valid leader. Returns
+    /// `None` if none has had one since it started.
+    pub(crate) fn time_since_last_ping(
+        &self,
+        cluster_time: Timestamp,
+        now: Instant,
+    ) -> Option<Duration> {
+        let readings = self.readings_at(now).into_iter();
+        let warm = readings.filter(|reading| reading.cluster_time.is_some());
+        let last_ping = warm.map(|reading| reading.last_ping).max()?;
+        Some(Duration::from_millis(cluster_time.ms_since(last_ping)))
+    }
+
     /// Returns this node's reading and those of its peers, each advanced to `now`.
     fn readings_at(&self, now: Instant) -> Vec<ClockReading> {
         let mut readings = vec![self.reading_at(now, self.own_wall_ms())];

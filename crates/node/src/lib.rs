@@ -77,7 +77,7 @@ pub use session::OpenSessionError;
 pub use session_handle::{Session, SessionJobs};
 pub use settings::{KeepReservations, NodeSettings, ReadConsistency};
 pub use stats::{
-    census::{TubeWorkers, WORKER_GAP, WorkerCensus},
+    census::{RunningJobs, TubeWorkers, WORKER_GAP, WorkerCensus},
     counters::Counters,
     queue_metrics::{BUCKET_BOUNDS_MS, Histogram, QueueMetrics, Times},
     server_stats::ServerStats,

@@ -17,7 +17,7 @@ use crate::{
     recent_clients::ActiveClient,
     reply_queue::ReplyQueue,
     router::{RouterHandle, RouterInput},
-    session::SessionKind,
+    session::{EndCause, SessionKind},
 };
 
 /// A frontend's handle to one session. Dropping it ends the session, including its blocked reserve
@@ -32,12 +32,13 @@ pub struct Session {
     routing: Option<RouterHandle>,
     /// In a sharded cluster, where the router sends puts.
     put_target: Option<Arc<Mutex<PutTarget>>>,
-    /// Whether dropping the handle means that the client has disconnected. That counts as a failed
-    /// delivery of the messages that it has reserved.
-    pub(crate) drop_is_disconnect: bool,
+    /// What dropping the handle means.
+    pub(crate) drop_cause: EndCause,
     /// The client is a proxy that has not ended its input, so it may resume the session after the
     /// handle is dropped.
     may_be_resumed: AtomicBool,
+    /// See [`Self::expect_interruption`].
+    expects_interruption: AtomicBool,
     /// Set once the client counts among the node's recent clients.
     active_client: OnceLock<ActiveClient>,
 }
@@ -54,7 +55,8 @@ impl Session {
             context,
             routing: None,
             put_target: None,
-            drop_is_disconnect: true,
+            drop_cause: EndCause::Disconnected,
+            expects_interruption: AtomicBool::new(false),
             may_be_resumed: AtomicBool::new(false),
             active_client: OnceLock::new(),
         }
@@ -145,6 +147,13 @@ impl Session {
         }
     }
 
+    /// Records that Trellis may close the client's connection, as a stopping proxy does. Unless
+    /// [`Self::on_input_ended`] is called, dropping the handle then keeps the reservations as the
+    /// failure of a node does (ADR 0021).
+    pub fn expect_interruption(&self) {
+        self.expects_interruption.store(true, Ordering::Relaxed);
+    }
+
     /// Returns the request that moves the resumable session `key` to this session.
     pub fn resume_request(&self, key: SessionKey, request: ResumeRequest) -> SessionRequest {
         let resume = ResumeCommand {
@@ -189,6 +198,7 @@ impl Session {
     /// executed without blocking, and then the sink is closed. Later requests are dropped.
     pub fn on_input_ended(&self) {
         self.may_be_resumed.store(false, Ordering::Relaxed);
+        self.expects_interruption.store(false, Ordering::Relaxed);
         if let Some(routing) = &self.routing {
             return routing.send(RouterInput::HalfClosed);
         }
@@ -227,21 +237,22 @@ impl SessionJobs {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        if *self.may_be_resumed.get_mut() {
+        let interruption = if *self.expects_interruption.get_mut() {
+            Some(EndCause::ByCluster)
+        } else {
+            self.may_be_resumed.get_mut().then_some(EndCause::Detached)
+        };
+        if let Some(cause) = interruption {
             if let Some(routing) = &self.routing {
-                routing.send(RouterInput::ProxyLost);
+                routing.send(RouterInput::Interrupted(cause));
             }
-            self.context.with_sessions(|table| table.detach(self.id));
+            self.context
+                .with_sessions(|table| table.interrupt(self.id, cause));
         }
         if let Some(routing) = &self.routing {
             return routing.send(RouterInput::Disconnected);
         }
-        self.context.with_sessions(|table| {
-            if self.drop_is_disconnect {
-                table.disconnect(self.id)
-            } else {
-                table.abandon(self.id)
-            }
-        });
+        self.context
+            .with_sessions(|table| table.end(self.id, self.drop_cause));
     }
 }

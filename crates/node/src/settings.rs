@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use trellis_consensus::{Membership, time};
+use trellis_queue::Feature;
 use trellis_types::limits;
 
 /// The usual upper limit of [`NodeSettings::ready_within`].
@@ -16,8 +17,9 @@ pub struct NodeSettings {
     /// How long a node may be unreachable before the leader ends its sessions (design 7). It should
     /// be the same on all nodes.
     pub node_lease: Duration,
-    /// How long reservations last after their client's node has failed.
-    pub keep_reservations: KeepReservations,
+    /// How long reservations outlast their session. `None` selects [`KeepReservations::Ttr`] once
+    /// the feature level allows it.
+    pub keep_reservations: Option<KeepReservations>,
     /// How long a command may wait to be applied before its client gets an error (design 9).
     pub commit_timeout: Duration,
     /// How long running jobs may delay the removal of this node, or its first routing table.
@@ -45,14 +47,27 @@ pub struct NodeSettings {
     pub election_timeout_max: Duration,
 }
 
-/// How long a worker that has lost its node can still finish its job (ADR 0021).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// How long a worker that has lost its connection can still finish its job (ADR 0021).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeepReservations {
     /// Until the node lease ends, or the job's TTR if that is sooner.
-    #[default]
     Lease,
-    /// Until the job's TTR ends.
+    /// Until the job's TTR ends, if the cluster has ended the connection.
     Ttr,
+    /// Until the job's TTR ends, unless the worker has sent `quit`.
+    Always,
+}
+
+/// How long reservations stay orphaned after each kind of end of their session, in milliseconds. 0
+/// releases them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct OrphanPeriods {
+    /// The cluster has ended the session, and its worker is probably still running.
+    pub(crate) interrupted_ms: u64,
+    /// There may be no such worker: its proxy has died, or it may never have received the job.
+    pub(crate) doubtful_ms: u64,
+    /// The connection has ended without `quit`.
+    pub(crate) disconnected_ms: u64,
 }
 
 /// The consistency of reads such as `peek` and `stats-job`.
@@ -70,7 +85,7 @@ impl Default for NodeSettings {
     fn default() -> Self {
         Self {
             node_lease: Duration::from_secs(10),
-            keep_reservations: KeepReservations::Lease,
+            keep_reservations: None,
             commit_timeout: Duration::from_secs(5),
             drain_timeout: Duration::from_secs(30),
             reads: ReadConsistency::Linearizable,
@@ -105,21 +120,98 @@ impl NodeSettings {
         limit.max(self.election_timeout_max * 2)
     }
 
-    /// Returns how long the reservations of a node that last responded `age` ago remain orphaned. A
-    /// single node orphans none, because it is a drop-in replacement for beanstalkd, whose restart
-    /// releases them.
-    pub(crate) fn orphan_ms(&self, membership: &Membership, age: Duration) -> u64 {
-        match self.keep_reservations {
-            _ if membership.members.len() <= 1 => 0,
-            KeepReservations::Ttr => u64::MAX,
-            KeepReservations::Lease => time::millis(self.node_lease.saturating_sub(age)),
+    /// How long the cluster must lack a leader with a majority for that to count as an outage. An
+    /// election after the failure of one node takes less.
+    pub(crate) fn outage_min(&self) -> Duration {
+        self.election_timeout_max * 2 + Duration::from_millis(200)
+    }
+
+    /// Returns how long the reservations of a node that last responded `age` ago remain orphaned.
+    ///
+    /// A single node orphans none, because it is a drop-in replacement for beanstalkd, whose restart
+    /// releases them. A restored or recovered cluster has one voter until it has ended the sessions
+    /// of the old nodes, so those are not kept for their TTR either.
+    pub(crate) fn orphan_periods(
+        &self,
+        membership: &Membership,
+        level: u32,
+        age: Duration,
+    ) -> OrphanPeriods {
+        let has_long_orphans = Feature::LongOrphans.is_enabled_at(level);
+        let keep = match self.keep_reservations {
+            None if has_long_orphans => KeepReservations::Ttr,
+            None => KeepReservations::Lease,
+            // A job that crashes its worker would be retried forever.
+            Some(KeepReservations::Always) if !has_long_orphans => KeepReservations::Ttr,
+            Some(keep) => keep,
+        };
+        let lease_ms = match membership.members.len() {
+            0 | 1 => 0,
+            _ => time::millis(self.node_lease.saturating_sub(age)),
+        };
+        let is_replicated = membership.all_voters().len() > 1;
+        OrphanPeriods {
+            interrupted_ms: if keep != KeepReservations::Lease && is_replicated {
+                limits::ORPHAN_MS_MAX
+            } else {
+                lease_ms
+            },
+            doubtful_ms: lease_ms,
+            disconnected_ms: match keep {
+                KeepReservations::Always => limits::ORPHAN_MS_MAX,
+                KeepReservations::Lease | KeepReservations::Ttr => 0,
+            },
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use trellis_consensus::Member;
+    use trellis_types::NodeId;
+
     use super::*;
+
+    #[test]
+    fn reservations_last_for_their_ttr_from_level_9_in_a_replicated_cluster() {
+        use KeepReservations::{Always, Lease, Ttr};
+
+        let (lease, ttr) = (10_000, limits::ORPHAN_MS_MAX);
+        for (keep_reservations, level, members, voters, expected) in [
+            (None, 8, 3, 3, [lease, lease, 0]),
+            (None, 9, 3, 3, [ttr, lease, 0]),
+            (Some(Ttr), 8, 3, 3, [ttr, lease, 0]),
+            (Some(Lease), 9, 3, 3, [lease, lease, 0]),
+            (Some(Always), 8, 3, 3, [ttr, lease, 0]),
+            (Some(Always), 9, 3, 3, [ttr, lease, ttr]),
+            (None, 9, 1, 1, [0, 0, 0]),
+            (Some(Always), 9, 1, 1, [0, 0, ttr]),
+            // Nodes are joining a restored cluster.
+            (None, 9, 3, 1, [lease, lease, 0]),
+        ] {
+            let settings = NodeSettings {
+                keep_reservations,
+                ..NodeSettings::default()
+            };
+            let membership = Membership {
+                members: (1..=members)
+                    .map(|id| (NodeId(id), Member::default()))
+                    .collect(),
+                voters: vec![(1..=voters).map(NodeId).collect()],
+                ..Membership::default()
+            };
+            let periods = settings.orphan_periods(&membership, level, Duration::ZERO);
+            assert_eq!(
+                [
+                    periods.interrupted_ms,
+                    periods.doubtful_ms,
+                    periods.disconnected_ms
+                ],
+                expected,
+                "{keep_reservations:?} at level {level} with {voters} of {members} voters"
+            );
+        }
+    }
 
     #[test]
     fn ready_within_lies_between_two_election_timeouts_and_five_seconds() {

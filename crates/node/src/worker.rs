@@ -10,7 +10,7 @@ use trellis_types::Seconds;
 use crate::{
     DataPlane, OpenSessionError, Session, SessionReply, SessionRequest, SubmitError,
     data_plane::submit::{CallbackSink, LATE_REPLY_TIMEOUT, SinkEvent, to_submit_result},
-    session::SessionKind,
+    session::{EndCause, SessionKind},
 };
 
 /// A session that executes one command at a time and can reserve messages.
@@ -31,7 +31,7 @@ impl DataPlane {
         // Sending fails only if the worker has been dropped.
         let sink = CallbackSink(move |event| drop(sender.send(event)));
         let mut session = Session::open(&self.0, SessionKind::Api, Arc::new(sink))?;
-        session.drop_is_disconnect = false;
+        session.drop_cause = EndCause::ByCluster;
         Ok(Worker {
             session,
             replies,
@@ -44,7 +44,7 @@ impl Worker {
     /// Ends the session because its client's connection broke. Its reserved messages count as
     /// failed.
     pub fn disconnect(mut self) {
-        self.session.drop_is_disconnect = true;
+        self.session.drop_cause = EndCause::Disconnected;
     }
 
     /// Executes one command and returns its reply. The worker should be discarded after an error.

@@ -97,6 +97,8 @@ pub enum Command {
         /// orphaned for at most this many milliseconds. 0 releases them, and ends a resumable
         /// session for good.
         keep_ms: u64,
+        /// The reservations that are orphaned for a shorter time.
+        unconfirmed: Option<UnconfirmedJobs>,
     },
     /// Wraps a `ReserveJob`, `Delete`, `Release`, `Bury` or `Touch`, which first takes over the
     /// job's reservation if it is orphaned or its node is suspended.
@@ -278,6 +280,16 @@ pub struct UndeliveredJobs {
     pub jobs: Vec<JobId>,
 }
 
+/// The reservations that were made in the last moment before the contact with their client was
+/// lost. Most of them have reached no worker, so they must not be orphaned for their whole TTR.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct UnconfirmedJobs {
+    /// Selects the reservations with this sequence number or a higher one.
+    pub from_sequence: u64,
+    /// They are orphaned for at most this many milliseconds. 0 releases them.
+    pub keep_ms: u64,
+}
+
 /// A command that the leader proposes itself, outside any batch (design 3, 6, 7, 11, 12).
 ///
 /// A command that suspends, resumes, revokes or ends an incarnation is ignored unless that exact
@@ -301,7 +313,13 @@ pub enum LeaderCommand {
         incarnation: IncarnationId,
         /// The latest time at which the orphaned reservations end.
         until: Timestamp,
+        /// The reservations that end sooner.
+        unconfirmed: Option<UnconfirmedJobs>,
     },
+    /// Records that the cluster has a majority again. The reservations whose deadline has passed
+    /// get one more period. Unlike other commands, this takes effect before the entry's timers
+    /// fire.
+    EndOutage,
     /// Releases the jobs that were reserved for an incarnation after its delivery lease expired. No
     /// client has received those reservations (design 7.9).
     RevokeReservations {

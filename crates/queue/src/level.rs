@@ -47,6 +47,11 @@ macro_rules! features {
 with_earlier_features!(features {
     /// A failure report that names its attempt is ignored once another attempt has begun.
     ConditionalReports = 8,
+    /// Orphaned reservations can last for their whole TTR: those that no client may have received
+    /// end sooner, a lost connection still counts as a failure, and an operator can release them.
+    LongOrphans = 9,
+    /// A reservation that would have ended during an outage gets one more period.
+    OutageGrace = 9,
 });
 
 impl Feature {

@@ -34,7 +34,7 @@ mod worker;
 pub use change::{Change, Key};
 pub use command::{
     Command, CommandProperties, LeaderCommand, NumberedCommand, ResumeCommand, Setting,
-    UndeliveredJobs,
+    UnconfirmedJobs, UndeliveredJobs,
 };
 pub use entry::{Batch, BatchItem, Entry, EntryContent};
 pub use hold::{Holds, hold_rule};

@@ -84,6 +84,8 @@ pub struct MetaRow {
     /// The clusters that this one descends from, and those that were replaced as other groups,
     /// oldest first.
     pub replaced_clusters: Vec<ReplacedCluster>,
+    /// When the latest outage ended, or 0 if none is recorded.
+    pub outage_end: Timestamp,
 }
 
 /// The time from a backup to the first entry of the cluster that was restored from it.
@@ -236,10 +238,19 @@ pub enum JobState {
         deadline: Timestamp,
         /// Orders reservations by when they were made.
         sequence: u64,
-        /// 0 if the reservation was made below feature level 2, or if a `touch` took it over.
+        /// 0 if the reservation was made below feature level 2, or if a `touch` took it over below
+        /// level 9.
         reserved_at: Timestamp,
         /// The TTR that was granted when the reservation began. It is 0 in a plain tube.
         initial_ttr: Seconds,
+        /// How many seconds the worker gets if the deadline passes during an outage. It is 0 after
+        /// it has got them, until its next heartbeat.
+        grace_s: u8,
+        /// Another session has taken the reservation over, so a client has received it.
+        is_taken_over: bool,
+        /// The reservation is orphaned because its client's connection broke. If it expires, that
+        /// counts as a failure of the message.
+        is_lost: bool,
     },
     Buried {
         /// Orders the buried jobs of a tube by when they were buried.

@@ -316,6 +316,22 @@ impl LocalQueues {
         self.node().is_ok_and(is_open)
     }
 
+    /// Whether this node refuses all commands. A stopping node does so shortly before
+    /// [`Self::closed`] resolves.
+    pub fn refuses_requests(&self) -> bool {
+        !self
+            .node()
+            .is_ok_and(|node| !node.data_plane().refuses_requests())
+    }
+
+    /// The maximum size of a body that is sent through the HTTP API.
+    pub fn message_bytes_max(&self) -> usize {
+        let configured = self
+            .node()
+            .map(|node| node.data_plane().settings().body_bytes_max);
+        (configured.unwrap_or_default() as usize).max(trellis_types::limits::MESSAGE_BODY_BYTES_MAX)
+    }
+
     /// Resolves when this node stops serving clients.
     pub async fn closed(&self) {
         let Ok(node) = self.node() else { return };

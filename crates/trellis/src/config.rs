@@ -147,13 +147,15 @@ pub(crate) struct Config {
     /// `linearizable` confirms reads with the leader. `local` does not, but its results are never
     /// older than this node's earlier replies.
     pub reads: String,
-    /// How long an unreachable node's clients keep their reservations, in milliseconds. From 2.5 ×
+    /// How long a node may be unreachable before its sessions end, in milliseconds. From 2.5 ×
     /// (`election_max_ms` + `heartbeat_ms` + 100), so that connections survive elections, to one
     /// hour.
     pub node_lease_ms: u64,
-    /// How long a worker whose node has failed can reconnect and finish its job: `lease` for
-    /// `node_lease_ms`, or `ttr` until the job's TTR ends. With `ttr`, a job whose worker has died
-    /// too is delayed as long. Use the same value on all nodes.
+    /// How long a beanstalkd job stays reserved after its worker has lost its connection. With
+    /// `ttr`, that is until its time to run ends, and at most 12 hours, if a node has failed or a
+    /// node or proxy has stopped. `always` does the same whenever a connection ends without `quit`,
+    /// as when a load balancer fails. `lease` keeps the job only for `node_lease_ms`. Use the same
+    /// value on all nodes.
     pub keep_reservations: String,
     /// How long a command waits for a majority before it fails, in milliseconds: 100 ms to one
     /// hour.
@@ -254,7 +256,7 @@ impl Default for Config {
             default_max_messages: 0,
             reads: "linearizable".to_owned(),
             node_lease_ms: 10_000,
-            keep_reservations: "lease".to_owned(),
+            keep_reservations: "ttr".to_owned(),
             commit_timeout_ms: 5_000,
             slow_node_ms: SLOW_NODE_DELAY_DEFAULT.as_millis() as u64,
             sync_timeout_ms: 300_000,

@@ -112,8 +112,8 @@ pub const MESSAGES_PER_COMMAND_MAX: usize = 100;
 /// of work.
 pub const BULK_MESSAGES_MAX: usize = 250;
 
-/// The maximum body size of a message that is sent through the HTTP API. SQS and imports have their
-/// own limits.
+/// The maximum body size of a message that is sent through the HTTP API, unless `body_bytes_max` is
+/// higher. SQS and imports have their own limits.
 pub const MESSAGE_BODY_BYTES_MAX: usize = 128 * 1024;
 
 /// The longest delay that a retry can request through the HTTP API: seven days.
@@ -123,7 +123,8 @@ pub const MESSAGE_DELAY_SECONDS_MAX: u32 = 7 * 24 * 3_600;
 /// not count as urgent.
 pub const MESSAGE_PRIORITY_DEFAULT: u32 = 1_024;
 
-/// The maximum total size of the bodies in one send request of the HTTP API.
+/// The maximum total size of the bodies in one send request of the HTTP API, unless
+/// `body_bytes_max` is higher.
 pub const SEND_BATCH_BYTES_MAX: usize = 256 * 1024;
 
 /// The maximum total size of the bodies that one pull returns. A single message may be larger.
@@ -358,3 +359,11 @@ pub const RESUMABLE_RETENTION_MS: u64 = 30_000;
 /// How long a session keeps its reservations after the connection from its proxy has broken. A load
 /// balancer may have reset the connection, and the proxy then resumes the session.
 pub const RESUMABLE_GRACE_MS: u64 = 2_000;
+
+/// The longest time for which a reservation outlasts its session. A job whose worker has died too
+/// thus waits no longer than a message whose lease was lost.
+pub const ORPHAN_MS_MAX: u64 = LEASE_SECONDS_MAX as u64 * 1_000;
+
+/// The longest extension of a reservation after an outage. It is enough for a worker to reconnect
+/// and send a heartbeat, and delays the job of a dead worker only a little.
+pub const OUTAGE_GRACE_SECONDS_MAX: u32 = 60;

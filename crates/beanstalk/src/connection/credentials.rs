@@ -26,6 +26,8 @@ pub(super) async fn follow(
                 Box::pin(certificate.expired()).await;
                 let reason = format_args!("{certificate} has expired");
                 context.expiry_log.record(&reason);
+                // The worker can finish its job with a renewed certificate.
+                session.expect_interruption();
             }
             None => pending().await,
         }

@@ -118,6 +118,10 @@ impl Proxied {
                 ProxyAction::Submit(SessionRequest::Invalid { error, counter })
             }
             (ProxyMessage::HangUp, _) => ProxyAction::HangUp,
+            (ProxyMessage::Stopping, _) => {
+                session.expect_interruption();
+                ProxyAction::HangUp
+            }
             (ProxyMessage::End, _) => ProxyAction::End,
             (ProxyMessage::Keep, _) => {
                 outbox.keep_connection();

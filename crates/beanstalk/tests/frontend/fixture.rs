@@ -412,6 +412,10 @@ impl SessionHandle for FakeSession {
         unreachable!("the fixture accepts no proxy");
     }
 
+    fn expect_interruption(&self) {
+        unreachable!("the fixture has neither proxies nor certificates");
+    }
+
     fn resume_request(&self, _: SessionKey, _: ResumeRequest) -> SessionRequest {
         unreachable!("the fixture accepts no proxy");
     }

@@ -146,6 +146,22 @@ pub enum QueuesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
+    /// Return the running jobs that have no connected worker.
+    ///
+    /// When a node fails or a node or proxy stops, its workers' jobs stay reserved until their time
+    /// to run ends. If those workers have gone too, this makes the jobs ready at once. It uses no
+    /// retry. A job whose worker is still running runs twice. `workers` lists these jobs.
+    Release {
+        /// Queue or tube, or a pattern such as 'mail.*'.
+        queue: String,
+        /// Act only on these message IDs or UUIDs, without asking for confirmation.
+        #[arg(value_name = "ID")]
+        ids: Vec<String>,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
     /// Pause deliveries from a queue.
     ///
     /// Messages can still be sent to it.
@@ -317,7 +333,8 @@ pub enum QueuesCommand {
         /// Act only on these message IDs or UUIDs, without asking for confirmation.
         #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels", "name", "text", "error", "cause"])]
         ids: Vec<String>,
-        /// Also delete messages in flight. Their workers are not interrupted.
+        /// Also delete messages in flight. `trellis worker` then ends their commands within 20 s.
+        /// Other workers notice it only at their next request for the message.
         #[arg(long)]
         in_flight: bool,
         #[command(flatten)]
@@ -593,8 +610,9 @@ pub struct SendArgs {
     pub queue: String,
     /// Message body, as JSON. Default: standard input.
     pub message: Option<String>,
-    /// Send each line of standard input as a message. A file is validated completely before
-    /// anything is sent; from a pipe that stays open, lines are sent as they arrive.
+    /// Send each line of standard input as a message of up to 128 KiB. A file is validated
+    /// completely before anything is sent; from a pipe that stays open, lines are sent as they
+    /// arrive.
     #[arg(long, conflicts_with = "message")]
     pub lines: bool,
     /// Send the bytes unchanged, even if they are empty, not JSON or not UTF-8.

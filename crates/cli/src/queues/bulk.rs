@@ -1,5 +1,5 @@
-//! `trellis queues retry`, `redrive`, `move` and `purge`, and `trellis tubes clear`. Messages are
-//! selected first, so later arrivals are never affected.
+//! `trellis queues retry`, `redrive`, `move`, `purge` and `release`, and `trellis tubes clear`.
+//! Messages are selected first, so later arrivals are never affected.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -40,7 +40,7 @@ pub(crate) struct BulkAction<'a> {
     verb: Verb,
     /// The queue that receives moved messages.
     target: Option<&'a str>,
-    /// Whether messages in flight are included. Only a deletion can include them.
+    /// Whether messages in flight are included. Only a deletion or a release includes them.
     in_flight: bool,
     /// The verb before the count, as in `delete 3 messages of emails`. `suffix` follows the queue's
     /// name.
@@ -96,6 +96,32 @@ pub fn purge(
     }
     let action = BulkAction { in_flight, ..PURGE };
     action.apply(queue, ids, selection_for(filter)?, confirm, common)
+}
+
+/// Runs `trellis queues release`.
+pub(super) fn release(
+    queue: &str,
+    ids: &[String],
+    confirm: &ConfirmArgs,
+    common: &CommonArgs,
+) -> Result<(), Failure> {
+    let action = BulkAction {
+        verb: Verb::Release,
+        target: None,
+        in_flight: true,
+        prefix: "release",
+        suffix: ", whose workers may still be running",
+        past_tense: "released",
+    };
+    let selection = NewSelection {
+        state: Some(MessageState::InFlight),
+        filter: Filter {
+            orphaned: true,
+            ..Filter::default()
+        },
+        all: false,
+    };
+    action.apply(queue, ids, selection, confirm, common)
 }
 
 /// Runs `trellis queues move`.
@@ -404,7 +430,11 @@ impl BulkAction<'_> {
 
     fn applies_to(self, message: &Message) -> bool {
         let is_in_flight = message.lease_ends_in_ms.is_some();
-        (self.in_flight || !is_in_flight) && (self.verb != Verb::Redrive || message.died.is_some())
+        match self.verb {
+            Verb::Release => message.orphaned,
+            Verb::Redrive => !is_in_flight && message.died.is_some(),
+            Verb::Delete | Verb::Retry | Verb::Move => self.in_flight || !is_in_flight,
+        }
     }
 
     /// Applies the action to `ids`, or to `selection` if there are none.
@@ -432,7 +462,7 @@ impl BulkAction<'_> {
             state: None,
             all: false,
             to: self.target.map(str::to_owned),
-            in_flight: self.in_flight,
+            in_flight: self.in_flight && self.verb == Verb::Delete,
         }
     }
 
@@ -659,7 +689,7 @@ impl BulkAction<'_> {
         )?;
         outcome.complete(selected + running);
         self.report(&client, queue, &outcome, common);
-        if self.in_flight && outcome.done < count {
+        if self.in_flight && self.verb == Verb::Delete && outcome.done < count {
             notice("to delete a job that keeps changing its state, pass its ID");
         }
         outcome.require_all_sources()?;

@@ -12,9 +12,9 @@ use rustix::fs::{FileType, fstat};
 use trellis_limits::text;
 use trellis_types::limits::MESSAGE_BODY_BYTES_MAX;
 
-/// The most bytes that are read for one message. It exceeds the limit of a body, because
+/// The most bytes that are read for one line. It exceeds the limit of a body, because
 /// surrounding whitespace does not count toward that.
-pub(super) const INPUT_BYTES_MAX: usize = 16 * MESSAGE_BODY_BYTES_MAX;
+const INPUT_BYTES_MAX: usize = 16 * MESSAGE_BODY_BYTES_MAX;
 /// Input that ends within this time of its first byte forms one block, which is validated before
 /// any of it is sent.
 const FIRST_WAIT: Duration = Duration::from_secs(1);

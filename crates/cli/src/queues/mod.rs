@@ -169,6 +169,12 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
             confirm,
             common,
         } => bulk::REDRIVE.apply_to_dead(&queue, &subset, &confirm, &common),
+        QueuesCommand::Release {
+            queue,
+            ids,
+            confirm,
+            common,
+        } => bulk::release(&queue, &ids, &confirm, &common),
         QueuesCommand::Retry(args) => retry::retry(&args),
         QueuesCommand::Move {
             queue,

@@ -17,12 +17,14 @@ use trellis_api::{
 use trellis_limits::text;
 use trellis_types::{
     TubeName,
-    limits::{MESSAGE_BODY_BYTES_MAX, MESSAGES_PER_COMMAND_MAX, SEND_BATCH_BYTES_MAX},
+    limits::{
+        BODY_BYTES_MAX, MESSAGE_BODY_BYTES_MAX, MESSAGES_PER_COMMAND_MAX, SEND_BATCH_BYTES_MAX,
+    },
 };
 
 use super::{
     args::{SendArgs, parse_labels},
-    input::{INPUT_BYTES_MAX, StdinBlocks},
+    input::StdinBlocks,
 };
 use crate::{
     client::{Client, ClientError, Response, queue_name},
@@ -70,10 +72,11 @@ pub(crate) fn send(args: &SendArgs) -> Result<(), Failure> {
 }
 
 fn read_body(input: impl Read) -> Result<Vec<u8>, Failure> {
-    text::read_bounded(input, INPUT_BYTES_MAX).map_err(|error| {
+    // The node's limit depends on its `body_bytes_max`, so the node checks it.
+    text::read_bounded(input, BODY_BYTES_MAX as usize).map_err(|error| {
         if error.kind() == io::ErrorKind::FileTooLarge {
             let reason =
-                format!("the body exceeds the limit of {MESSAGE_BODY_BYTES_MAX} bytes (too_large)");
+                format!("the body exceeds the limit of {BODY_BYTES_MAX} bytes (too_large)");
             Failure::new(Exit::Failed, reason)
         } else {
             invalid_input(error)
@@ -113,11 +116,12 @@ impl<'a> Body<'a> {
         })
     }
 
+    /// Checks the limit that every node allows, so that a file is refused before any of it is sent.
     fn check_size(self) -> Result<Self, Failure> {
         let bytes = self.bytes.len();
         if bytes > MESSAGE_BODY_BYTES_MAX {
             let reason = format!(
-                "the body has {bytes} bytes; the limit is {MESSAGE_BODY_BYTES_MAX} (too_large)"
+                "the body has {bytes} bytes; the limit is {MESSAGE_BODY_BYTES_MAX} with --lines (too_large)"
             );
             return Err(Failure::new(Exit::Failed, reason));
         }
@@ -173,7 +177,7 @@ impl<'a> Sender<'a> {
     }
 
     fn send_one(&self, body: Body<'_>) -> Result<(), Failure> {
-        let response = self.post(&[body.check_size()?])?;
+        let response = self.post(&[body])?;
         self.args.common.print(&response, format_ids)
     }
 

@@ -117,6 +117,9 @@ fn explanation(entry: &Skipped, verb: Verb, queue: &str) -> String {
             "buried; `--state dead` moves buried messages, and makes them ready".to_owned()
         }
         SkipReason::NotDeadLetter => "only dead letters can return to a source queue".to_owned(),
+        SkipReason::NotOrphaned => {
+            "not in flight, or its worker is connected or has a lease".to_owned()
+        }
         SkipReason::SourceClosed => format!(
             "the source queue is closed; run `trellis queues set {} --closed=false`",
             shell_word(source)

@@ -98,7 +98,12 @@ fn format_workers(found: &Workers) -> Option<String> {
     } else {
         ""
     };
-    Some(align_columns(&rows.collect::<Vec<_>>()) + more)
+    let advice = if found.workers.iter().any(|worker| worker.disconnected) {
+        "if a disconnected worker has gone, `trellis queues release QUEUE` returns its jobs now\n"
+    } else {
+        ""
+    };
+    Some(align_columns(&rows.collect::<Vec<_>>()) + advice + more)
 }
 
 fn row(active: &ActiveWorker) -> [String; 9] {
@@ -111,11 +116,18 @@ fn row(active: &ActiveWorker) -> [String; 9] {
     };
     let messages = active.messages.iter().take(MESSAGES_SHOWN);
     let messages = messages.map(|message| {
-        format!(
+        let held = format!(
             "{} for {}",
             message.id,
             format_milliseconds(message.running_ms)
-        )
+        );
+        match message.returns_in_ms {
+            Some(ms) => format!(
+                "{held} (disconnected, returns in {})",
+                format_milliseconds(ms)
+            ),
+            None => held,
+        }
     });
     let rest = (active.in_flight > MESSAGES_SHOWN as u64).then(|| "…".to_owned());
     [

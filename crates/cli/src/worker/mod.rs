@@ -232,19 +232,25 @@ impl Worker {
         let mut settle = Settle::default();
         match outcome {
             Outcome::Done => settle.ack.push(lease_id),
-            Outcome::LeaseLost => return Ok(()),
-            Outcome::Stopped => settle.release.push(Release {
-                lease_id,
-                delay_s: None,
-            }),
-            Outcome::Failed(error) => {
-                let _ = writeln!(
-                    io::stderr(),
-                    "{} of {}, attempt {}, failed: {error}",
-                    message.id,
-                    self.queue,
-                    message.attempt
+            Outcome::LeaseLost => {
+                self.log(
+                    message,
+                    "was ended: the message was deleted, or its lease has expired",
                 );
+                return Ok(());
+            }
+            Outcome::Stopped => {
+                self.log(
+                    message,
+                    "was stopped with the worker: the message returns without a failure",
+                );
+                settle.release.push(Release {
+                    lease_id,
+                    delay_s: None,
+                });
+            }
+            Outcome::Failed(error) => {
+                self.log(message, &format!("failed: {error}"));
                 settle.fail.push(Fail {
                     lease_id,
                     delay_s: None,
@@ -260,6 +266,15 @@ impl Worker {
             Err(error) if error.has_code(Code::QueueNotFound) => Ok(()),
             result => Ok(result.map(drop)?),
         }
+    }
+
+    fn log(&self, message: &Message, event: &str) {
+        let Message { id, attempt, .. } = message;
+        let _ = writeln!(
+            io::stderr(),
+            "{id} of {}, attempt {attempt}, {event}",
+            self.queue
+        );
     }
 
     /// Extends a lease. Returns false only if the cluster reports that it has ended.

@@ -2,12 +2,14 @@
 
 use std::{
     io::{self, Read, Write},
+    os::unix::process::ExitStatusExt as _,
     process::{ExitStatus, Stdio},
     sync::{Arc, Mutex, PoisonError},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
+use rustix::process::Signal;
 use trellis_api::{
     messages::Message,
     trace::{TRACEPARENT, is_traceparent},
@@ -39,7 +41,7 @@ pub(super) enum Outcome {
     /// The command failed, timed out or could not be run. The text is the error to report, which
     /// after an exit includes the end of standard error.
     Failed(String),
-    /// The worker is shutting down, so the command was killed or not started.
+    /// The worker is shutting down, so the command was killed, stopped with it, or not started.
     Stopped,
     /// The lease ended: the message was redelivered or deleted.
     LeaseLost,
@@ -114,12 +116,19 @@ impl Script {
         match result {
             Err(outcome) => outcome,
             Ok(status) if status.success() => Outcome::Done,
+            Ok(status) if is_stop_signal(status) && shutdown.begins_soon() => Outcome::Stopped,
             Ok(status) => {
                 let tail = tail.map(StderrTail::finish).unwrap_or_default();
                 Outcome::Failed(failure_text(status, &tail))
             }
         }
     }
+}
+
+/// Returns whether SIGTERM has ended the command. A shell reports that of a program as 143.
+fn is_stop_signal(status: ExitStatus) -> bool {
+    let signal = Signal::TERM.as_raw();
+    status.signal() == Some(signal) || status.code() == Some(128 + signal)
 }
 
 /// The end of what a command has written to standard error.
@@ -237,6 +246,29 @@ mod tests {
         };
         assert!(error.len() <= ERROR_BYTES_MAX, "{error}");
         assert!(error.starts_with("exit status: 1: ä") && error.ends_with("äKeyError"));
+    }
+
+    #[test]
+    fn a_command_that_stops_with_its_worker_has_not_failed() {
+        let shutdown = Shutdown::default();
+        let outcome_of = |command: &str| {
+            let script = Script {
+                command: command.to_owned(),
+                limit: None,
+            };
+            script.run(
+                "mail",
+                &message(r#""body":1"#),
+                &shutdown,
+                Duration::MAX,
+                || true,
+            )
+        };
+        assert!(matches!(outcome_of("kill $$"), Outcome::Failed(_)));
+        shutdown.drain();
+        assert_eq!(outcome_of("kill $$"), Outcome::Stopped);
+        assert_eq!(outcome_of("exit 143"), Outcome::Stopped);
+        assert!(matches!(outcome_of("exit 1"), Outcome::Failed(_)));
     }
 
     #[test]

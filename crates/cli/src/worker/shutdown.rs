@@ -1,11 +1,18 @@
 //! Signal handling of the worker.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
 };
 
 use crate::{exit::Failure, interrupt::on_stop_signals};
+
+/// How much later than its command the worker may handle a signal that both were sent.
+const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// The stage of a shutdown.
 #[derive(Debug, Default)]
@@ -32,6 +39,15 @@ impl Shutdown {
 
     pub(super) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the shutdown has begun, or begins within a moment. systemd signals all
+    /// processes of a service, one after the other.
+    pub(super) fn begins_soon(&self) -> bool {
+        if !self.is_draining() {
+            thread::sleep(SIGNAL_DELAY_MAX);
+        }
+        self.is_draining()
     }
 
     pub(super) fn is_aborting(&self) -> bool {

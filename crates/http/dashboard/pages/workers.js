@@ -41,17 +41,17 @@ export function WorkersPage({ queue }) {
           <th scope="col" class="number">Running</th><th scope="col">Holds</th>
         </tr>
       </thead>
-      <tbody>${workers.map((active) => html`<${Row} key=${JSON.stringify(active.worker)} active=${active} />`)}</tbody>
+      <tbody>${workers.map((active) => html`<${Row} key=${JSON.stringify([active.worker, active.disconnected])} active=${active} />`)}</tbody>
     </table>`
     }
     ${data?.more && html`<p class="pages">The list is incomplete.${!queue && ' Open a queue to list only its workers.'}</p>`}`;
 }
 
 /** @param {{active: import('../types.js').ActiveWorker}} props */
-function Row({ active: { worker, queues, waiting, polling, in_flight: inFlight, messages } }) {
+function Row({ active: { worker, disconnected, queues, waiting, polling, in_flight: inFlight, messages } }) {
   const shown = messages.slice(0, MESSAGES_SHOWN);
   return html`<tr>
-    <th scope="row">${workerName(worker)}${worker.token && html`<span class="tag">token ${worker.token}</span>`}</th>
+    <th scope="row">${workerName(worker)}${worker.token && html`<span class="tag">token ${worker.token}</span>`}${disconnected && html`<span class="tag">disconnected</span>`}</th>
     <td>${PROTOCOLS[worker.protocol] ?? worker.protocol}</td>
     <td class="wrap">${queues.map((name, i) => html`${i > 0 && ', '}<a href=${to(['queues', name])}>${name}</a>`)}</td>
     <td class="number" data-label="waiting" title="Connections that wait for a job">${count(waiting)}</td>
@@ -59,8 +59,8 @@ function Row({ active: { worker, queues, waiting, polling, in_flight: inFlight, 
     <td class="number" data-label="running">${count(inFlight)}</td>
     <td class=${inFlight ? '' : 'nothing'}>
       ${shown.map(
-        ({ id, queue, since, running_ms: running }) => html`<div key=${id}>
-          <a href=${to(['queues', queue, 'messages', id])}>${id}</a> for <time datetime=${since} title=${dateTime(since)}>${millis(running)}</time>
+        ({ id, queue, since, running_ms: running, returns_in_ms: returnsIn }) => html`<div key=${id}>
+          <a href=${to(['queues', queue, 'messages', id])}>${id}</a> for <time datetime=${since} title=${dateTime(since)}>${millis(running)}</time>${returnsIn !== undefined && `, returns in ${millis(returnsIn)}`}
         </div>`,
       )}
       ${inFlight > shown.length && html`<small>and ${count(inFlight - shown.length)} more</small>`}

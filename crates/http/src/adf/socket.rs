@@ -173,7 +173,7 @@ impl AdfConnection {
                     for response in self.execute_frames(&received.frames).await {
                         let response = match response {
                             Ok(response) => response,
-                            Err(error) => return Some(protocol_error(error)),
+                            Err(close_frame) => return Some(close_frame),
                         };
                         if !send_response(self.encoding, socket, response).await {
                             return None;
@@ -194,8 +194,8 @@ impl AdfConnection {
     /// pushes or settlements for one queue share a command. A pull that starts waiting gets its
     /// response later.
     ///
-    /// An `Err` is a protocol error, after which the caller must close the connection.
-    async fn execute_frames(&mut self, frames: &[Bytes]) -> Vec<Result<Vec<u8>, &'static str>> {
+    /// An `Err` is the frame with which the caller must close the connection.
+    async fn execute_frames(&mut self, frames: &[Bytes]) -> Vec<Result<Vec<u8>, CloseFrame>> {
         let mut responses = Vec::with_capacity(frames.len());
         let mut requests = frames
             .iter()
@@ -211,7 +211,7 @@ impl AdfConnection {
                     continue;
                 }
                 Err(RequestError::Unreadable(error)) => {
-                    responses.push(Err(error));
+                    responses.push(Err(protocol_error(error)));
                     break;
                 }
             };
@@ -238,6 +238,11 @@ impl AdfConnection {
                 },
                 _ => vec![run_queue_action(&self.adf.local, &self.caller, &batch[0]).await],
             };
+            // A client takes an error for final, but repeats its request after a close.
+            if results.iter().all(Result::is_err) && self.adf.local.refuses_requests() {
+                responses.push(Err(going_away()));
+                break;
+            }
             for (request, results) in batch.iter().zip(&results) {
                 // Encoding fails only for a pulled body, and none of these results has one.
                 responses.extend(self.encoding.encode_response(request, results).ok().map(Ok));

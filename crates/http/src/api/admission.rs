@@ -39,6 +39,11 @@ struct AdmissionState {
 }
 
 impl Admission {
+    /// See [`LocalQueues::message_bytes_max`].
+    pub(crate) fn message_bytes_max(&self) -> usize {
+        self.0.local.message_bytes_max()
+    }
+
     pub(crate) fn new(
         local: LocalQueues,
         authenticator: Authenticator,

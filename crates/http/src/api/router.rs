@@ -153,8 +153,9 @@ async fn call(State((service, admission)): ApiState, route: &Route, request: Req
     };
     let read = async {
         service.authorize(caller, &raw)?;
+        let bytes_max = route.request_bytes_max(admission.message_bytes_max());
         admission
-            .read_body(route.request_bytes_max(), caller, &raw.headers, body)
+            .read_body(bytes_max, caller, &raw.headers, body)
             .await
     };
     raw.body = match read.await {

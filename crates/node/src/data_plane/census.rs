@@ -50,11 +50,9 @@ impl DataPlane {
         };
         let replies = query_members(&self.0, running, &request, SHARE_TIMEOUT).await;
         let mut pull_workers = PullWorkers::default();
-        let scanned = self.scan_state(&mut pull_workers).await;
-        let mut census = WorkerCensus {
-            is_complete: scanned.is_some(),
-            ..WorkerCensus::default()
-        };
+        let mut census = WorkerCensus::default();
+        let scanned = self.scan_state(&mut census, &mut pull_workers).await;
+        census.is_complete = scanned.is_some();
         let mut examined = scanned.unwrap_or(u64::MAX);
         let others = replies.into_iter().map(|reply| reply.ok()?.worker_census);
         for part in others.chain([self.local_census()]) {
@@ -98,12 +96,16 @@ impl DataPlane {
 
     /// Adds the deliveries and blocked pulls in the replicated state. Returns the approximate
     /// number of entries examined, or `None` if some remain.
-    async fn scan_state(&self, workers: &mut PullWorkers) -> Option<u64> {
+    async fn scan_state(
+        &self,
+        census: &mut WorkerCensus,
+        workers: &mut PullWorkers,
+    ) -> Option<u64> {
         let mut job = Some(JobId(0));
         let mut session = Some(SessionId::default());
         for earlier_reads in 0..READS_MAX {
             self.with_machine(|machine| {
-                job = job.and_then(|from| scan_deliveries(machine, from, workers));
+                job = job.and_then(|from| scan_deliveries(machine, from, census, workers));
                 session = session.and_then(|from| scan_waits(machine, from, workers));
             })?;
             if job.is_none() && session.is_none() {
@@ -116,16 +118,22 @@ impl DataPlane {
 }
 
 /// Returns the start of the next page.
-fn scan_deliveries(machine: &Machine, from: JobId, workers: &mut PullWorkers) -> Option<JobId> {
+fn scan_deliveries(
+    machine: &Machine,
+    from: JobId,
+    census: &mut WorkerCensus,
+    workers: &mut PullWorkers,
+) -> Option<JobId> {
     let mut reserved = machine.reserved_jobs(from);
-    for (job, queue, _) in reserved.by_ref().take(ENTRIES_PER_READ) {
-        if let Some(worker) = machine.worker_of(job)
+    for running in reserved.by_ref().take(ENTRIES_PER_READ) {
+        census.add_running(&running);
+        if let Some(worker) = machine.worker_of(running.job)
             && worker.protocol != Protocol::Beanstalk
         {
-            workers.activity(worker, queue).holds_message = true;
+            workers.activity(worker, running.queue).holds_message = true;
         }
     }
-    reserved.next().map(|(job, ..)| job)
+    reserved.next().map(|running| running.job)
 }
 
 /// Returns the start of the next page.

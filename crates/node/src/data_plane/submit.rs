@@ -101,6 +101,11 @@ impl DataPlane {
         Ok((to_submit_result(Some(event))?, leases))
     }
 
+    /// Returns whether this node refuses all commands, because it is stopping or has fenced itself.
+    pub fn refuses_requests(&self) -> bool {
+        self.0.sessions.lock().refuses_requests()
+    }
+
     /// Returns the cluster time at which this node's delivery lease ends, which is shortly after
     /// the last ping that it received (design 7.9).
     pub fn delivery_lease_end(&self) -> Timestamp {

@@ -32,6 +32,7 @@ use crate::{
     router::{
         EventCallback, GroupEvent, GroupRequest, Router, RouterAction, RouterHandle, RouterInput,
     },
+    session::EndCause,
 };
 
 /// How long a router keeps executing the requests of a client that has disconnected.
@@ -67,7 +68,7 @@ pub(crate) fn connect(
         last_session_number: 0,
         inputs: sender.clone(),
         is_multi_group_waiter: false,
-        is_proxy_lost: false,
+        interruption: None,
         lists: HeldLists::new(
             data_plane.0.sharding.list_bytes.clone(),
             data_plane.0.settings.remote_reply_bytes_max,
@@ -115,8 +116,8 @@ struct RouterTask {
     inputs: mpsc::UnboundedSender<RouterInput>,
     /// Whether this client is currently counted in `ShardingState::multi_group_waiters`.
     is_multi_group_waiter: bool,
-    /// See [`RouterInput::ProxyLost`].
-    is_proxy_lost: bool,
+    /// See [`RouterInput::Interrupted`].
+    interruption: Option<EndCause>,
     /// The parts of a reply to `list-tubes` that the router has collected.
     lists: HeldLists,
 }
@@ -158,8 +159,10 @@ impl RouterTask {
                 self.lists.release();
             }
             self.update_waiter_count();
-            if self.run_actions() || exit_at.is_some_and(|deadline| deadline <= time::now()) {
-                return;
+            let close_reason = self.run_actions();
+            if close_reason.is_some() || exit_at.is_some_and(|deadline| deadline <= time::now()) {
+                let has_client_left = matches!(close_reason, None | Some(CloseReason::HalfClosed));
+                return self.end_sessions(has_client_left);
             }
             // The drain sees the jobs of the home group itself, and waits only for a limited time
             // for a client without jobs.
@@ -237,7 +240,7 @@ impl RouterTask {
         match input {
             RouterInput::Requests(requests) => self.router.enqueue(requests, now),
             RouterInput::Rights(rights) => self.router.set_rights(rights),
-            RouterInput::ProxyLost => self.is_proxy_lost = true,
+            RouterInput::Interrupted(cause) => self.interruption = Some(cause),
             RouterInput::HungUp => self.router.on_hang_up(),
             RouterInput::CheckRemoteJobs(reply) => {
                 let has_jobs = self.router.has_remote_jobs();
@@ -270,16 +273,23 @@ impl RouterTask {
         }
     }
 
-    /// Runs the router's actions, batching consecutive requests to the same group. Returns whether
-    /// the client's connection was closed.
-    fn run_actions(&mut self) -> bool {
+    /// Runs the router's actions, batching consecutive requests to the same group. Returns the
+    /// reason if the client's connection was closed.
+    fn run_actions(&mut self) -> Option<CloseReason> {
         let mut replies: Vec<SessionReply> = Vec::new();
         let mut stats: Vec<RequestStats> = Vec::new();
         let mut batch: (GroupId, Vec<SessionRequest>) = (self.home, Vec::new());
         let mut close_reason = None;
         for action in self.router.take_actions() {
             match action {
-                RouterAction::Reply(reply) => replies.push(reply),
+                RouterAction::Reply(reply) => {
+                    if let SessionReply::Reserved { job, .. } = reply
+                        && let Some((_, remote)) = self.remote_sessions.get(&job.group())
+                    {
+                        remote.confirm_job(job);
+                    }
+                    replies.push(reply);
+                }
                 RouterAction::RecordStats(request_stats) => stats.push(request_stats),
                 RouterAction::ReportSkipped(rights, tube) => {
                     refusals::report_skipped(&self.data_plane.metrics(), &rights, &tube);
@@ -321,20 +331,23 @@ impl RouterTask {
         if must_deliver {
             self.reply_queue.deliver();
         }
-        // If the client left without `quit` and the node is not stopping, its reserved messages
-        // count as failed in every group. The worker behind a lost proxy may still be running, so
-        // its jobs are orphaned instead.
-        let has_client_left = close_reason == Some(CloseReason::HalfClosed) && !self.is_proxy_lost;
-        if has_client_left && !self.data_plane.0.is_stopping() {
-            self.home_session
-                .take()
-                .into_iter()
-                .for_each(GroupSession::disconnect);
-            for (_, session) in std::mem::take(&mut self.remote_sessions).into_values() {
-                session.disconnect();
-            }
+        close_reason
+    }
+
+    /// Ends the sessions in all groups for the same cause. A stopping node also drops connections
+    /// itself, so a client that has left counts only while the node is not stopping.
+    fn end_sessions(&mut self, has_client_left: bool) {
+        let cause = match self.interruption {
+            Some(cause) => cause,
+            None if has_client_left && !self.data_plane.0.is_stopping() => EndCause::Disconnected,
+            None => EndCause::ByCluster,
+        };
+        if let Some(session) = self.home_session.take() {
+            session.end(cause);
         }
-        close_reason.is_some()
+        for (_, session) in std::mem::take(&mut self.remote_sessions).into_values() {
+            session.end(cause);
+        }
     }
 
     fn record_stats(&self, stats: &mut Vec<RequestStats>) {

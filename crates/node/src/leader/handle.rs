@@ -62,6 +62,7 @@ pub(crate) enum LeaderEvent {
         stream: u64,
         number: u64,
         applied: u64,
+        next_sequence: u64,
         incidents: IncidentReport,
     },
     /// The nodes of other groups were probed at this time.

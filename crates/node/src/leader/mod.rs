@@ -28,6 +28,7 @@
 //! other tasks, are never held while another lock is taken. See design 4 to 7.
 
 mod batcher;
+pub(crate) mod confirmed;
 pub(crate) mod faults;
 pub(crate) mod handle;
 mod leases;

@@ -1,4 +1,5 @@
-//! Tracks when a majority last acknowledged the leader, for log messages.
+//! Tracks when a majority last acknowledged the leader, for log messages and to recognize an
+//! outage.
 
 use std::time::{Duration, Instant};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use trellis_types::{GroupId, JobId, Priority};
 
-use crate::{ClientRights, CloseReason, SessionReply, SessionRequest};
+use crate::{ClientRights, CloseReason, SessionReply, SessionRequest, session::EndCause};
 
 /// A group's response to a poll: its ready jobs and reservations, as they concern one client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -86,8 +86,9 @@ pub(crate) enum RouterInput {
     HalfClosed,
     /// The frontend has dropped the session.
     Disconnected,
-    /// The connection from a proxy has broken, and the home session is about to end.
-    ProxyLost,
+    /// The connection has ended although the client may still be working, as when its proxy has
+    /// gone. The home session is about to end.
+    Interrupted(EndCause),
     /// Asks whether the client has reserved a job outside its home group, and polls those groups
     /// for the next time.
     CheckRemoteJobs(oneshot::Sender<bool>),

@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use trellis_queue::{
-    BatchItem, Command, UndeliveredJobs, WorkerInfo,
+    BatchItem, Command, UnconfirmedJobs, UndeliveredJobs, WorkerInfo,
     managed::{Disposition, QueuePosition, SettleCommand, Settlement},
 };
 use trellis_rpc::codec::BatchBuilder;
@@ -53,6 +53,7 @@ pub(crate) enum PendingItem {
         lost: bool,
         /// How long the session's reservations stay orphaned. Zero releases them at once.
         orphan_ms: u64,
+        unconfirmed: Option<UnconfirmedJobs>,
     },
 }
 
@@ -320,12 +321,14 @@ pub(crate) fn internal_item(pending: &PendingItem) -> BatchItem {
             undelivered,
             lost,
             orphan_ms,
+            unconfirmed,
         } => BatchItem {
             connection: *connection,
             command: Command::CloseSession {
                 undelivered: undelivered.clone(),
                 lost: *lost,
                 keep_ms: *orphan_ms,
+                unconfirmed: *unconfirmed,
             },
         },
         // No caller passes this variant. A request's command is built by its session.

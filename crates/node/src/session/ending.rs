@@ -3,24 +3,29 @@
 
 use std::time::Instant;
 
-use trellis_types::{ConnectionId, limits};
+use trellis_queue::{Machine, UnconfirmedJobs};
+use trellis_types::{ConnectionId, JobId, limits};
 
-use super::{SessionKind, SessionTable, batches::PendingItem, tube_refs::TubeRefKind};
+use super::{
+    Phase, SessionKind, SessionTable, batches::PendingItem, pipeline::SessionState,
+    tube_refs::TubeRefKind,
+};
 use crate::CloseReason;
 
 /// What ended a session. This determines what happens to its reservations.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum EndCause {
-    /// The client sent `quit`, or disconnected during a shutdown. The reservations are released.
+pub(crate) enum EndCause {
+    /// The client sent `quit`. The reservations are released.
     Finished,
-    /// The connection ended without `quit`. The reservations are released, which counts as a failed
-    /// delivery in a managed queue.
+    /// The connection ended without `quit`. The reservations are released, or orphaned if
+    /// `keep_reservations` asks for it. In a managed queue, that counts as a failed delivery unless
+    /// the node is stopping.
     Disconnected,
     /// The client is not at fault and may still be working, so the reservations are orphaned where
     /// that is supported.
     ByCluster,
-    /// The connection from a proxy broke. The reservations are orphaned, so that the proxy can
-    /// resume them or, if it has crashed, the worker can take them over.
+    /// The connection from a proxy broke. The reservations are orphaned for the node lease, so that
+    /// the proxy can resume them or, if it has crashed, the worker can take them over.
     Detached,
 }
 
@@ -30,17 +35,23 @@ impl SessionTable {
     /// Its queued requests are dropped. Those that are already in a batch still run, unless
     /// [`Self::check_timeouts`] rebuilds that batch before it is sent.
     pub(crate) fn disconnect(&mut self, id: ConnectionId) {
-        let cause = if self.shutting_down {
-            EndCause::Finished
-        } else {
-            EndCause::Disconnected
-        };
+        self.end(id, EndCause::Disconnected);
+    }
+
+    /// Ends a session whose owner has dropped it.
+    pub(crate) fn end(&mut self, id: ConnectionId, cause: EndCause) {
         self.end_session(id, None, cause);
     }
 
-    /// Ends a session that its owner has dropped through no fault of the client.
-    pub(crate) fn abandon(&mut self, id: ConnectionId) {
-        self.end_session(id, None, EndCause::ByCluster);
+    /// Records that the node of another group has passed `job` to the session's client.
+    pub(crate) fn confirm_job(&mut self, id: ConnectionId, job: JobId, machine: &Machine) {
+        if let Some((holder, sequence)) = machine.holder_and_sequence(job)
+            && holder.connection == id
+            && self.phase == Phase::Open(holder.incarnation)
+            && let Some(session) = self.sessions.get_mut(&id)
+        {
+            session.confirmed_sequence = session.confirmed_sequence.max(sequence + 1);
+        }
     }
 
     /// Records that the session's client is a proxy (ADR 0022).
@@ -50,9 +61,9 @@ impl SessionTable {
         }
     }
 
-    /// Ends a session whose proxy has disconnected without reporting that the client has gone.
-    pub(crate) fn detach(&mut self, id: ConnectionId) {
-        self.end_session(id, Some(CloseReason::Fenced), EndCause::Detached);
+    /// Ends a session whose connection was cut, although its client may still be working.
+    pub(crate) fn interrupt(&mut self, id: ConnectionId, cause: EndCause) {
+        self.end_session(id, Some(CloseReason::Fenced), cause);
     }
 
     /// Ends a session. If there is a `reason`, the frontend receives it after the replies that are
@@ -75,10 +86,38 @@ impl SessionTable {
         }
     }
 
-    /// Returns whether reservations are orphaned, rather than released, when the cluster ends a
-    /// session.
-    pub(crate) fn orphans_reservations(&self) -> bool {
-        self.orphan_ms > 0
+    /// Returns the command that ends `session` in the state machine.
+    fn close_item(&self, session: &SessionState, cause: EndCause) -> PendingItem {
+        let periods = self.orphan_periods;
+        let orphan_ms = match cause {
+            _ if session.kind == SessionKind::Api => 0,
+            EndCause::Finished => 0,
+            EndCause::Disconnected => periods.disconnected_ms,
+            EndCause::Detached => (periods.doubtful_ms)
+                .max(periods.disconnected_ms)
+                .max(limits::RESUMABLE_GRACE_MS),
+            // Zero would also delete the session's record.
+            EndCause::ByCluster if session.is_resumable => {
+                periods.interrupted_ms.max(limits::RESUMABLE_GRACE_MS)
+            }
+            EndCause::ByCluster => periods.interrupted_ms,
+        };
+        let is_remote = session.kind == SessionKind::Remote;
+        PendingItem::CloseSession {
+            connection: session.id,
+            undelivered: session.undelivered(&self.delivery),
+            lost: match cause {
+                EndCause::Disconnected => !self.shutting_down,
+                // A proxy also leaves a slow node, and cannot resume the jobs of another group.
+                EndCause::Detached => !is_remote,
+                EndCause::Finished | EndCause::ByCluster => false,
+            },
+            orphan_ms,
+            unconfirmed: is_remote.then_some(UnconfirmedJobs {
+                from_sequence: session.confirmed_sequence,
+                keep_ms: periods.doubtful_ms,
+            }),
+        }
     }
 
     fn end_session(&mut self, id: ConnectionId, reason: Option<CloseReason>, cause: EndCause) {
@@ -121,23 +160,7 @@ impl SessionTable {
                 .extend(session.withheld_lease_queue());
         }
         if session.is_replicated {
-            let orphans = session.kind != SessionKind::Api && self.orphans_reservations();
-            let orphan_ms = match cause {
-                EndCause::Finished | EndCause::Disconnected => 0,
-                EndCause::Detached => self.orphan_ms.max(limits::RESUMABLE_GRACE_MS),
-                // Zero would also delete the session's record.
-                EndCause::ByCluster if session.is_resumable => {
-                    self.orphan_ms.max(limits::RESUMABLE_GRACE_MS)
-                }
-                EndCause::ByCluster if orphans => self.orphan_ms,
-                EndCause::ByCluster => 0,
-            };
-            let pending = PendingItem::CloseSession {
-                connection: id,
-                undelivered: session.undelivered(&self.delivery),
-                lost: matches!(cause, EndCause::Disconnected | EndCause::Detached),
-                orphan_ms,
-            };
+            let pending = self.close_item(&session, cause);
             // A request with an unknown outcome may still reserve a job, now or after blocking.
             if reason != Some(CloseReason::OutcomeUnknown) && self.may_defer_close(&session) {
                 self.outbound.batches.defer(pending);

@@ -67,6 +67,7 @@ mod workers;
 pub(crate) use apply::AppliedEntry;
 pub(crate) use delivery_lease::DeliveryLease;
 pub(crate) use effects::Effects;
+pub(crate) use ending::EndCause;
 pub(crate) use outbound::Outbound;
 pub(crate) use phase::Phase;
 pub(crate) use pipeline::SessionKind;

@@ -80,7 +80,8 @@ impl ModelSessionTable {
     /// Creates a table without an incarnation. `start` is the instant at which `now` is zero.
     pub fn new(start: Instant) -> Self {
         let mut table = SessionTable::new(Budget::new(1024), COMMIT_TIMEOUT, 100);
-        table.orphan_ms = Self::ORPHAN_MS;
+        table.orphan_periods.interrupted_ms = Self::ORPHAN_MS;
+        table.orphan_periods.doubtful_ms = Self::ORPHAN_MS;
         Self {
             table,
             claims: Vec::new(),
@@ -478,7 +479,7 @@ impl Clone for ModelSessionTable {
             dismissal: old.dismissal,
             dismisses_unrouted: old.dismisses_unrouted,
             refuses_clients: old.refuses_clients,
-            orphan_ms: old.orphan_ms,
+            orphan_periods: old.orphan_periods,
             commit_timeout: old.commit_timeout,
             connections_max: old.connections_max,
             api_sessions: old.api_sessions,

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     CloseReason, Counters, NodeMetrics, SessionRequest, drain_policy::ClientDrain,
-    reply_queue::ReplyQueue, request::RequestStats,
+    reply_queue::ReplyQueue, request::RequestStats, settings::OrphanPeriods,
 };
 
 /// The reply queue of a client that sent `quit` and is waiting for the close, and the time at which
@@ -82,9 +82,8 @@ pub(crate) struct SessionTable {
     /// The drain has reached the stage at which new beanstalkd connections and new pulls are
     /// refused.
     pub(crate) refuses_clients: bool,
-    /// How long reservations stay orphaned when this node ends a session through no fault of its
-    /// client (ADR 0021).
-    pub(crate) orphan_ms: u64,
+    /// How long the reservations of an ended session stay orphaned (ADR 0021).
+    pub(crate) orphan_periods: OrphanPeriods,
     pub(super) commit_timeout: Duration,
     pub(super) connections_max: usize,
     /// The number of HTTP, SQS and webhook sessions. They do not count toward `connections_max`.
@@ -139,7 +138,7 @@ impl SessionTable {
             dismissal: None,
             dismisses_unrouted: false,
             refuses_clients: false,
-            orphan_ms: 0,
+            orphan_periods: OrphanPeriods::default(),
             commit_timeout,
             connections_max,
             api_sessions: 0,
@@ -443,6 +442,16 @@ impl SessionTable {
             }
             self.drive(id, now, None);
         }
+    }
+
+    /// Returns the sequence number below which this node has applied its reservations.
+    pub(crate) fn next_sequence(&self) -> u64 {
+        self.delivery.next_sequence()
+    }
+
+    /// Returns whether the node opens no session for an API request, as it does when it stops.
+    pub(crate) fn refuses_requests(&self) -> bool {
+        self.refuses_new(SessionKind::Api)
     }
 
     /// Returns the cluster time at which the delivery lease ends.

@@ -5,8 +5,9 @@ use std::{
     time::Duration,
 };
 
+use trellis_queue::managed::RunningJob;
 use trellis_rpc::pb;
-use trellis_types::TubeName;
+use trellis_types::{Timestamp, TubeName};
 
 /// A worker counts as active for this long after it has asked for a job. Frameworks sleep for a few
 /// seconds between two polls.
@@ -52,11 +53,39 @@ impl TubeWorkers {
     }
 }
 
+/// The jobs that the workers of one queue or plain tube hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RunningJobs {
+    /// When the oldest delivery began, if that is known for any.
+    pub oldest: Option<Timestamp>,
+    /// The number of deliveries that have no timeout.
+    pub without_timeout: u64,
+    /// The number of jobs without a connected worker.
+    pub orphaned: u64,
+    /// When the last of those returns.
+    pub orphaned_until: Timestamp,
+}
+
+impl RunningJobs {
+    fn add(&mut self, job: &RunningJob<'_>) {
+        if job.since != Timestamp(0) {
+            self.oldest = Some(self.oldest.map_or(job.since, |since| since.min(job.since)));
+        }
+        self.without_timeout += u64::from(!job.has_timeout);
+        if let Some(until) = job.orphaned_until {
+            self.orphaned += 1;
+            self.orphaned_until = self.orphaned_until.max(until);
+        }
+    }
+}
+
 /// The workers of a group. The default is an incomplete census that has found none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WorkerCensus {
     /// The tubes of which anything is known.
     pub tubes: BTreeMap<TubeName, TubeWorkers>,
+    /// The tubes that have reserved jobs.
+    pub running: BTreeMap<TubeName, RunningJobs>,
     /// Whether every member has reported all of its workers.
     pub is_complete: bool,
     /// The highest nonzero [`TubeWorkers::first_round_tubes`], and its tube.
@@ -64,6 +93,10 @@ pub struct WorkerCensus {
 }
 
 impl WorkerCensus {
+    pub(crate) fn add_running(&mut self, job: &RunningJob<'_>) {
+        self.running.entry(job.queue.clone()).or_default().add(job);
+    }
+
     /// Adds one node's beanstalkd workers and samples.
     pub(crate) fn add(&mut self, part: &pb::WorkerCensus) {
         let parse = |name: &String| TubeName::parse(name.as_bytes()).ok();

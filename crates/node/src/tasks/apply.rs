@@ -29,6 +29,9 @@ pub struct DataPlaneObserver {
     /// While this is false, applied entries need not be checked for ended reservations, which saves
     /// locking the session table.
     tracks_jobs: bool,
+    /// The membership and the feature level whose orphan periods the session table has.
+    membership: Membership,
+    level: u32,
 }
 
 impl DataPlaneObserver {
@@ -39,6 +42,8 @@ impl DataPlaneObserver {
             puts_refused: false,
             holds_version: 0,
             tracks_jobs: false,
+            membership: Membership::default(),
+            level: 0,
         }
     }
 
@@ -51,6 +56,19 @@ impl DataPlaneObserver {
             self.puts_refused = refused;
             self.context.sessions.lock().puts_refused = refused;
         }
+    }
+
+    fn sync_level(&mut self, machine: &Machine) {
+        if self.level != machine.feature_level() {
+            self.level = machine.feature_level();
+            self.update_orphan_periods();
+        }
+    }
+
+    fn update_orphan_periods(&self) {
+        let settings = &self.context.settings;
+        let periods = settings.orphan_periods(&self.membership, self.level, Duration::ZERO);
+        self.context.sessions.lock().orphan_periods = periods;
     }
 
     /// Publishes a changed routing table. When the first table arrives, the existing clients are
@@ -88,6 +106,7 @@ impl ApplyObserver for DataPlaneObserver {
         machine: &Machine,
     ) {
         self.sync_puts_refused(machine);
+        self.sync_level(machine);
         self.sync_routing_table(machine);
         // A starting node replays old entries, which must not be counted or logged again. It is
         // neither the leader nor open at that point.
@@ -147,8 +166,8 @@ impl ApplyObserver for DataPlaneObserver {
         self.context
             .storage_shares
             .set_nodes(membership.members.len());
-        let orphan_ms = self.context.settings.orphan_ms(membership, Duration::ZERO);
-        self.context.sessions.lock().orphan_ms = orphan_ms;
+        self.membership = membership.clone();
+        self.update_orphan_periods();
     }
 
     fn on_state_discarded(&mut self) {
@@ -163,6 +182,7 @@ impl ApplyObserver for DataPlaneObserver {
         self.context.storage_shares.on_state_replaced(machine);
         self.context.sharding.notifier.on_state_replaced();
         self.sync_puts_refused(machine);
+        self.sync_level(machine);
         self.sync_routing_table(machine);
         let mut sessions = self.context.sessions.lock();
         sessions.on_snapshot_installed(machine);
@@ -199,7 +219,8 @@ mod tests {
                 members: members.collect(),
                 ..Membership::default()
             });
-            assert_eq!(data_plane.0.sessions.lock().orphan_ms, expected, "{count}");
+            let periods = data_plane.0.sessions.lock().orphan_periods;
+            assert_eq!(periods.interrupted_ms, expected, "{count}");
         }
     }
 

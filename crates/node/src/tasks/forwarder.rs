@@ -214,7 +214,8 @@ impl ForwardStream<'_> {
                     let applied = *applied.borrow();
                     let IncidentReport { total: incidents, queues: queue_incidents } = self.context.incidents();
                     let padding = self.padding(&ping);
-                    let pong = pb::Pong { number, applied, incidents, queue_incidents, padding };
+                    let next_sequence = self.context.sessions.lock().next_sequence();
+                    let pong = pb::Pong { number, applied, incidents, queue_incidents, padding, next_sequence };
                     if !upstream.send(ToLeader::Pong(pong)).await {
                         return true;
                     }

@@ -117,8 +117,8 @@ struct Shutdown {
     can_hand_over: bool,
     /// The commands that restore the session in the next process.
     handover: Option<String>,
-    /// The current node has been told to end the session's reserve.
-    has_canceled_reserve: bool,
+    /// The current node knows of the stop, and so has ended the session's reserve.
+    has_told_node: bool,
     /// The client's oldest unanswered command, if it is a reserve that no node will answer.
     refused: Option<RefusedReserve>,
 }
@@ -418,7 +418,7 @@ impl Session {
         if let Some(Command::Valid(request)) = self.pipeline.pop() {
             self.client.on_reply(&request, reply);
             self.early_replies.on_reply(&request, reply, now);
-            if self.shutdown.has_canceled_reserve && *reply == Reply::TimedOut {
+            if self.shutdown.has_told_node && *reply == Reply::TimedOut {
                 return self.refuse_reserve(&request, now);
             }
         }
@@ -443,7 +443,7 @@ impl Session {
         (self.must_leave, self.leave_at) = (welcome.is_slow, None);
         self.requests.set_body_bytes_max(welcome.body_bytes_max);
         self.node = welcome;
-        self.shutdown.has_canceled_reserve = false;
+        self.shutdown.has_told_node = false;
         (self.heard_at, self.written_bytes, self.stalled) = (now, 0, None);
         self.are_jobs_known = false;
         self.replies = ReplyDecoder::new();

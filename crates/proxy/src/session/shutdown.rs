@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use trellis_types::Seconds;
 use trellis_wire::beanstalk::{Reply, Request, client::encode_request, proxy::ProxyMessage};
 
-use super::{CommandKind, RefusedReserve, Session};
+use super::{CommandKind, Link, RefusedReserve, Session};
 
 /// A closing proxy disconnects a producer after it has been idle for this long, and at the latest
 /// this long after closing began. This exceeds the usual gap between `use` and `put`.
@@ -108,14 +108,17 @@ impl Session {
         })
     }
 
-    /// Cancels a blocked reserve, answers a refused one, or disconnects the client.
+    /// Tells the node of the stop, answers a refused reserve, or disconnects the client.
     pub(super) fn advance_shutdown(&mut self, now: Instant) {
+        // This goes out at the start of the stop, because a supervisor may kill the proxy later.
         if self.shutdown.is_stopping
-            && self.pipeline.ends_with_reserve()
-            && !std::mem::replace(&mut self.shutdown.has_canceled_reserve, true)
+            && self.is_working()
+            && !matches!(self.link, Link::Ending | Link::Spare)
+            && !std::mem::replace(&mut self.shutdown.has_told_node, true)
         {
-            // A job may already be on its way, and the client must then receive it.
-            ProxyMessage::HangUp.encode(&mut self.to_node);
+            // It also ends a blocked reserve. A job may already be on its way, and the client must
+            // then receive it.
+            ProxyMessage::Stopping.encode(&mut self.to_node);
         }
         let is_idle =
             self.pipeline.is_empty() && self.next.is_none() && self.requests.is_between_commands();

@@ -383,7 +383,7 @@ fn a_stopping_proxy_cancels_a_reserve_but_delivers_a_job_that_was_on_its_way() {
         let mut fixture = Fixture::new();
         fixture.client("reserve");
         fixture.session.on_stopping();
-        assert_eq!(fixture.sent(), "trellis-hang-up");
+        assert_eq!(fixture.sent(), "trellis-hang-up stopping");
         assert!(fixture.session.is_working());
         assert_eq!(fixture.node(reply), "");
         assert_eq!(fixture.received(), received);

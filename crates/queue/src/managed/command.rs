@@ -397,6 +397,8 @@ pub enum BulkOperation {
     Redrive,
     /// Moves the message to the back of the named queue or tube.
     Move(TubeName),
+    /// Makes a job whose reservation is orphaned ready. This does not count as a failure.
+    Release,
 }
 
 /// The point in the log at which messages were selected. A bulk command skips messages that were

@@ -37,5 +37,5 @@ pub use row::{
 };
 pub use view::{
     BulkObstacle, DeadLetterCounts, DeliveryBlocker, KeyBlocker, KeyView, ManagedView, MessageView,
-    QueueActivity, QueueView,
+    QueueActivity, QueueView, RunningJob,
 };

@@ -50,8 +50,8 @@ pub struct QueueActivity {
     pub last_reserved: Timestamp,
     /// When a delivery last started, ended or was extended, or 0 if that is unknown.
     pub last_progress: Timestamp,
-    /// The timeout of the next ready message, which is how long its worker is expected to take at
-    /// most.
+    /// The timeout of the next ready message. A worker whose own delivery has no timeout is expected
+    /// to take at most this long.
     pub timeout: Seconds,
     /// The events of the last five to six minutes. If they include no acknowledgement, the period
     /// extends back to the minute of the last one, up to an hour. A quiet queue thus keeps its
@@ -114,6 +114,8 @@ pub enum BulkObstacle {
     /// The message is a dead letter that a worker of its dead-letter queue holds.
     InFlightElsewhere,
     NotDeadLetter,
+    /// The job is not reserved, or its worker is connected or has a lease.
+    NotOrphaned,
     /// The named queue, to which the dead letter would return, is closed.
     SourceClosed(TubeName),
     /// The named queue, to which the dead letter would return, does not exist.
@@ -202,6 +204,19 @@ impl MessageView {
                 .as_ref()
                 .is_some_and(|info| info.queue == *queue)
     }
+}
+
+/// A reserved job, or a message in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RunningJob<'a> {
+    pub job: JobId,
+    pub queue: &'a TubeName,
+    /// When the delivery began, or 0 if that is not recorded.
+    pub since: Timestamp,
+    /// Whether the delivery ends with a timeout. An Adf pull over a WebSocket has none.
+    pub has_timeout: bool,
+    /// If the reservation is orphaned, when it ends unless a worker takes it over.
+    pub orphaned_until: Option<Timestamp>,
 }
 
 /// The counts of one message group: the messages that share a key.

@@ -234,6 +234,7 @@ fn cancel_reserve_and_close_session_are_never_skipped() {
                 undelivered: UndeliveredJobs::default(),
                 lost: false,
                 keep_ms: 0,
+                unconfirmed: None,
             },
         ),
     ]);
@@ -255,6 +256,7 @@ fn commands_after_close_session_are_skipped() {
                 undelivered: UndeliveredJobs::default(),
                 lost: false,
                 keep_ms: 0,
+                unconfirmed: None,
             },
         ),
         (alice, reserve(&["mail"])),

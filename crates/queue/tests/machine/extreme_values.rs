@@ -5,7 +5,7 @@ use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};
 use trellis_queue::{
     Batch, BatchItem, Command, Entry, EntryContent, Feature, LeaderCommand, Machine,
-    UndeliveredJobs,
+    UnconfirmedJobs, UndeliveredJobs,
 };
 use trellis_types::{
     ConnectionId, Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, Timestamp,
@@ -80,22 +80,33 @@ fn command() -> impl Strategy<Value = Command> {
             any::<Option<u64>>(),
             vec(any::<u64>().prop_map(JobId), 0..3),
             any::<bool>(),
-            extreme_u64()
+            extreme_u64(),
+            unconfirmed()
         )
-            .prop_map(
-                |(from_sequence, jobs, lost, keep_ms)| Command::CloseSession {
+            .prop_map(|(from_sequence, jobs, lost, keep_ms, unconfirmed)| {
+                Command::CloseSession {
                     undelivered: UndeliveredJobs {
                         from_sequence,
-                        jobs
+                        jobs,
                     },
                     lost,
-                    keep_ms
+                    keep_ms,
+                    unconfirmed,
                 }
-            ),
+            }),
         job().prop_map(|job| Command::Claim(Box::new(Command::Touch { job }))),
         Just(Command::Claim(Box::new(Command::CancelReserve))),
         Just(Command::CancelReserve),
     ]
+}
+
+fn unconfirmed() -> impl Strategy<Value = Option<UnconfirmedJobs>> {
+    let jobs =
+        (extreme_u64(), extreme_u64()).prop_map(|(from_sequence, keep_ms)| UnconfirmedJobs {
+            from_sequence,
+            keep_ms,
+        });
+    proptest::option::of(jobs)
 }
 
 fn content() -> impl Strategy<Value = EntryContent> {
@@ -118,7 +129,8 @@ fn content() -> impl Strategy<Value = EntryContent> {
         1 => incarnation().prop_map(LeaderCommand::ResumeIncarnation),
         1 => (incarnation(), extreme_u64()).prop_map(|(incarnation, lag_ms)| LeaderCommand::SetLag { incarnation, lag_ms }),
         1 => incarnation().prop_map(LeaderCommand::ExpireIncarnation),
-        1 => (incarnation(), extreme_u64()).prop_map(|(incarnation, until)| LeaderCommand::OrphanReservations { incarnation, until: Timestamp(until) }),
+        1 => (incarnation(), extreme_u64(), unconfirmed()).prop_map(|(incarnation, until, unconfirmed)| LeaderCommand::OrphanReservations { incarnation, until: Timestamp(until), unconfirmed }),
+        1 => Just(LeaderCommand::EndOutage),
         1 => Just(LeaderCommand::Set(trellis_queue::Setting::FeatureLevel(trellis_queue::FEATURE_LEVEL))),
         1 => (100..=u64::MAX).prop_map(|node| LeaderCommand::RetireNode(NodeId(node))),
     ];

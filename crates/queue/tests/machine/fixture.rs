@@ -370,6 +370,7 @@ impl Fixture {
                     undelivered: UndeliveredJobs::default(),
                     lost: false,
                     keep_ms: 0,
+                    unconfirmed: None,
                 }
             ),
             CommandStatus::NoReply

@@ -14,6 +14,7 @@ mod lagging;
 mod limits;
 mod load;
 mod orphans;
+mod outages;
 mod pausing;
 mod queues;
 mod random;

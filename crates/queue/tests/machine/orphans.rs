@@ -1,6 +1,8 @@
 //! Tests of workers that outlive their node: orphaned reservations, takeovers and pauses.
 
-use trellis_queue::{Command, CommandReply, CommandStatus, FEATURE_LEVEL, LeaderCommand};
+use trellis_queue::{
+    Command, CommandReply, CommandStatus, FEATURE_LEVEL, LeaderCommand, UnconfirmedJobs,
+};
 use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp};
 
 use crate::fixture::{Fixture, incarnation, put};
@@ -26,6 +28,7 @@ fn orphan_until(seconds: u64) -> LeaderCommand {
     LeaderCommand::OrphanReservations {
         incarnation: incarnation(2, 1),
         until: Timestamp(seconds * 1_000),
+        unconfirmed: None,
     }
 }
 
@@ -109,6 +112,47 @@ fn an_orphaned_reservation_ends_with_its_grace_period_or_ttr() {
         assert_eq!(fixture.take_received_job(client), Some(job));
         assert_eq!(fixture.job(job).timeouts, 0);
     }
+}
+
+/// Returns the command that orphans the reservations of node 2 for an hour, and those from
+/// `from_sequence` for 10 s.
+fn orphan_with_unconfirmed(from_sequence: u64) -> LeaderCommand {
+    LeaderCommand::OrphanReservations {
+        incarnation: incarnation(2, 1),
+        until: Timestamp(3_600_000),
+        unconfirmed: Some(UnconfirmedJobs {
+            from_sequence,
+            keep_ms: 10_000,
+        }),
+    }
+}
+
+#[test]
+fn an_unconfirmed_reservation_ends_sooner_from_level_9() {
+    for (level, expected) in [(8, "reserved"), (FEATURE_LEVEL, "ready")] {
+        let (mut fixture, confirmed, worker, client) = reserved_elsewhere(level);
+        let from_sequence = fixture.machine.next_sequence();
+        let unconfirmed = fixture.put(client, "mail");
+        assert_eq!(fixture.try_reserve(worker, &["mail"]), Some(unconfirmed));
+        fixture.apply_leader_command(orphan_with_unconfirmed(from_sequence));
+        assert_eq!(fixture.at(10).tick().state(unconfirmed), "reserved");
+        assert_eq!(fixture.at(11).tick().state(unconfirmed), expected);
+        assert_eq!(fixture.at(60).tick().state(confirmed), "reserved");
+    }
+}
+
+#[test]
+fn a_reservation_that_was_taken_over_is_confirmed() {
+    let mut fixture = Fixture::at_level(FEATURE_LEVEL);
+    let first = fixture.new_session_on(incarnation(3, 1));
+    let second = fixture.new_session_on(incarnation(2, 1));
+    let job = fixture.put(first, "mail");
+    assert_eq!(fixture.try_reserve(first, &["mail"]), Some(job));
+    fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(first.incarnation));
+    let reply = fixture.request(second, claim(Command::Touch { job }));
+    assert_eq!(reply, CommandReply::Touched);
+    fixture.apply_leader_command(orphan_with_unconfirmed(0));
+    assert_eq!(fixture.at(60).tick().state(job), "reserved");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};
 use trellis_queue::{
     Batch, BatchItem, Command, Entry, EntryContent, FEATURE_LEVEL, LeaderCommand, Machine,
-    ReplacedCluster, Setting, UndeliveredJobs,
+    ReplacedCluster, Setting, UnconfirmedJobs, UndeliveredJobs,
 };
 use trellis_types::{
     ConnectionId, Epoch, GroupId, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId,
@@ -46,8 +46,8 @@ enum LeaderCommandTemplate {
     Suspend(NodeId, u64),
     Resume(NodeId, u64),
     Expire(NodeId, u64),
-    /// The last field is the grace period in milliseconds.
-    Orphan(NodeId, u64, u64),
+    /// The third field is the orphan period in milliseconds.
+    Orphan(NodeId, u64, u64, Option<UnconfirmedJobs>),
     /// Revokes recent reservations. The last field is how far back that reaches, in milliseconds.
     Revoke(NodeId, u64, u64),
     Literal(LeaderCommand),
@@ -133,10 +133,11 @@ impl EntryBuilder {
                             LeaderCommandTemplate::Expire(node, offset) => {
                                 LeaderCommand::ExpireIncarnation(pick(node, *offset))
                             }
-                            LeaderCommandTemplate::Orphan(node, offset, ms) => {
+                            LeaderCommandTemplate::Orphan(node, offset, ms, unconfirmed) => {
                                 LeaderCommand::OrphanReservations {
                                     incarnation: pick(node, *offset),
                                     until: machine.now().after_ms(*ms),
+                                    unconfirmed: *unconfirmed,
                                 }
                             }
                             LeaderCommandTemplate::Revoke(node, offset, ms) => {
@@ -243,6 +244,14 @@ fn keep_ms() -> impl Strategy<Value = u64> {
     select(vec![0, 0, 1_000, 2_500, u64::MAX])
 }
 
+fn unconfirmed() -> impl Strategy<Value = Option<UnconfirmedJobs>> {
+    let jobs = (0..20_u64, keep_ms()).prop_map(|(from_sequence, keep_ms)| UnconfirmedJobs {
+        from_sequence,
+        keep_ms,
+    });
+    proptest::option::of(jobs)
+}
+
 fn batch() -> impl Strategy<Value = BatchTemplate> {
     let override_strategy =
         prop_oneof![20 => Just(None), 1 => (0..3_u64).prop_map(|epoch| Some(Epoch(epoch)))];
@@ -303,11 +312,12 @@ fn command() -> impl Strategy<Value = Command> {
         2 => job().prop_map(|job| Command::KickJob { job }),
         2 => (tube(), short_duration).prop_map(|(tube, delay)| Command::PauseTube { lasting: false, tube, delay }),
         2 => Just(Command::CancelReserve),
-        2 => (proptest::option::of(0..40_u64), vec(job(), 0..2), any::<bool>(), keep_ms())
-            .prop_map(|(from_sequence, jobs, lost, keep_ms)| Command::CloseSession {
+        2 => (proptest::option::of(0..40_u64), vec(job(), 0..2), any::<bool>(), keep_ms(), unconfirmed())
+            .prop_map(|(from_sequence, jobs, lost, keep_ms, unconfirmed)| Command::CloseSession {
                 undelivered: UndeliveredJobs { from_sequence, jobs },
                 lost,
                 keep_ms,
+                unconfirmed,
             }),
         1 => tube().prop_map(Command::KeepPause),
         4 => (tube(), any::<bool>()).prop_map(|(tube, set)| Command::TubeRef { tube, set }),
@@ -331,7 +341,9 @@ fn leader_command() -> impl Strategy<Value = LeaderCommandTemplate> {
         4 => (node(), offset()).prop_map(|(node, offset)| LeaderCommandTemplate::Suspend(node, offset)),
         5 => (node(), offset()).prop_map(|(node, offset)| LeaderCommandTemplate::Resume(node, offset)),
         2 => (node(), offset()).prop_map(|(node, offset)| LeaderCommandTemplate::Expire(node, offset)),
-        2 => (node(), offset(), keep_ms()).prop_map(|(node, offset, ms)| LeaderCommandTemplate::Orphan(node, offset, ms)),
+        2 => (node(), offset(), keep_ms(), unconfirmed())
+            .prop_map(|(node, offset, ms, unconfirmed)| LeaderCommandTemplate::Orphan(node, offset, ms, unconfirmed)),
+        2 => Just(LeaderCommandTemplate::Literal(LeaderCommand::EndOutage)),
         3 => (node(), offset(), select(vec![0, 1, 1_000, 3_000]))
             .prop_map(|(node, offset, ms)| LeaderCommandTemplate::Revoke(node, offset, ms)),
         2 => Just(LeaderCommandTemplate::Literal(LeaderCommand::Tick)),

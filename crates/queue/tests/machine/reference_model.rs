@@ -9,7 +9,7 @@ mod leader;
 mod orphans;
 mod queries;
 
-use trellis_queue::{CommandReply, Entry, EntryContent, Event};
+use trellis_queue::{CommandReply, Entry, EntryContent, Event, LeaderCommand};
 use trellis_types::{
     Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, Timestamp, TubeName, limits,
 };
@@ -31,6 +31,10 @@ struct Job {
     kicks: u32,
     body_bytes: u32,
     body_crc: u32,
+    /// Whether the current reservation is extended if it ends during an outage.
+    has_grace: bool,
+    /// Whether another session has taken the current reservation over, from level 9.
+    is_taken_over: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -91,6 +95,7 @@ pub(crate) struct ReferenceModel {
     tubes_max: u64,
     watch_names_max: u32,
     feature_level: u32,
+    outage_end: Timestamp,
     events: Vec<Event>,
 }
 
@@ -113,6 +118,7 @@ impl ReferenceModel {
             tubes_max: limits::TUBES_MAX_DEFAULT,
             watch_names_max: limits::WATCH_NAMES_MAX_DEFAULT as u32,
             feature_level: 0,
+            outage_end: Timestamp(0),
             events: vec![],
         };
         model.create_tube(&TubeName::default_tube());
@@ -123,6 +129,12 @@ impl ReferenceModel {
         let has_backlog = self.next_due().is_some_and(|at| at <= self.now);
         if entry.timestamp > self.now {
             self.now = entry.timestamp;
+        }
+        if let EntryContent::Leader(commands) = &entry.content
+            && commands.contains(&LeaderCommand::EndOutage)
+            && self.feature_level >= 9
+        {
+            self.outage_end = self.now;
         }
         let budget = match &entry.content {
             _ if !has_backlog => limits::TIMERS_PER_ENTRY_MAX,
@@ -203,6 +215,7 @@ impl ReferenceModel {
                     .pause = None;
                 self.remove_unused_tubes();
             }
+            2 if self.extend_after_outage(JobId(id[0])) => {}
             2 if self.holder(JobId(id[0])) == Some(SessionId::ORPHAN) => {
                 self.job_mut(JobId(id[0])).unwrap().state = State::Ready;
             }
@@ -283,8 +296,10 @@ impl ReferenceModel {
         } else {
             Timestamp(0)
         };
+        let has_grace = self.feature_level >= 9;
         let job = self.job_mut(id).unwrap();
         job.reserves += 1;
+        (job.has_grace, job.is_taken_over) = (has_grace, false);
         let deadline = Timestamp(now.0.saturating_add(u64::from(job.ttr.0) * 1_000));
         job.state = State::Reserved(session, deadline, sequence, since);
         CommandReply::Reserved {

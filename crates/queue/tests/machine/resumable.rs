@@ -104,6 +104,7 @@ pub(crate) fn break_connection(fixture: &mut Fixture, session: SessionId) {
             undelivered,
             lost: true,
             keep_ms: limits::RESUMABLE_GRACE_MS,
+            unconfirmed: None,
         },
     );
 }
@@ -218,7 +219,11 @@ fn reservations_move_with_their_deadlines_however_the_old_session_has_fared() {
         },
         |fixture, old| {
             let (incarnation, until) = (old.incarnation, Timestamp(20_000));
-            fixture.apply_leader_command(LeaderCommand::OrphanReservations { incarnation, until });
+            fixture.apply_leader_command(LeaderCommand::OrphanReservations {
+                incarnation,
+                until,
+                unconfirmed: None,
+            });
         },
     ];
     for fail in failures {
@@ -272,6 +277,7 @@ fn a_moved_reservation_keeps_its_start_and_is_never_undelivered() {
             undelivered,
             lost: true,
             keep_ms: 2_000,
+            unconfirmed: None,
         },
     );
     assert_eq!(start(&fixture), Timestamp(1_000));

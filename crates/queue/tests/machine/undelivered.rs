@@ -19,6 +19,7 @@ impl Fixture {
                 undelivered,
                 lost: false,
                 keep_ms: 0,
+                unconfirmed: None,
             },
         );
     }
@@ -68,6 +69,7 @@ fn a_node_can_list_undelivered_jobs_by_id() {
             undelivered,
             lost: false,
             keep_ms: 0,
+            unconfirmed: None,
         },
     );
     assert_eq!(

@@ -15,7 +15,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
-use trellis_queue::{Batch, BatchItem, FEATURE_LEVEL, SERVING_LEVEL};
+use trellis_queue::{
+    Batch, BatchItem, Command, FEATURE_LEVEL, Feature, SERVING_LEVEL, managed::BulkOperation,
+};
 use trellis_types::{Epoch, IncarnationId, NodeId, limits};
 
 use super::item;
@@ -75,6 +77,8 @@ pub struct BatchHeader {
 pub struct BatchBuilder {
     buffer: BytesMut,
     commands: usize,
+    /// The feature level that the commands need.
+    level: u32,
 }
 
 impl Default for BatchBuilder {
@@ -88,6 +92,7 @@ impl BatchBuilder {
         Self {
             buffer: BytesMut::new(),
             commands: 0,
+            level: SERVING_LEVEL,
         }
     }
 
@@ -103,6 +108,9 @@ impl BatchBuilder {
         encode_varint(length as u64, &mut self.buffer);
         item::encode_into(item, &mut self.buffer);
         self.commands += 1;
+        if matches!(&item.command, Command::Bulk(bulk) if bulk.action == BulkOperation::Release) {
+            self.level = self.level.max(Feature::LongOrphans.level());
+        }
     }
 
     /// The encoded size so far, including the header.
@@ -127,9 +135,9 @@ impl BatchBuilder {
         }
         let frame = &mut self.buffer[..];
         frame[LEVEL_OFFSET] = LEVEL_TAG;
-        // No command needs a higher level. A batch with one that does must declare that level, and
-        // the others must not, so that a leader of the previous release accepts them.
-        frame[LEVEL_OFFSET + 1..NODE_OFFSET].copy_from_slice(&SERVING_LEVEL.to_le_bytes());
+        // A batch declares no higher level than it needs, so that a leader of the previous release
+        // accepts it.
+        frame[LEVEL_OFFSET + 1..NODE_OFFSET].copy_from_slice(&self.level.to_le_bytes());
         frame[NODE_OFFSET] = NODE_TAG;
         frame[NODE_OFFSET + 1..EPOCH_OFFSET].copy_from_slice(&incarnation.node.0.to_le_bytes());
         frame[EPOCH_OFFSET] = EPOCH_TAG;
@@ -186,7 +194,7 @@ pub fn check_batch(frame: &Bytes) -> Result<BatchHeader, FrameError> {
 
 /// Decodes a batch. Job bodies are slices of `frame`, not copies.
 ///
-/// An invalid item becomes [`Command::Undecodable`](trellis_queue::Command::Undecodable), which
+/// An invalid item becomes [`Command::Undecodable`], which
 /// every node rejects in the same way. The checksum is not verified again, because the log entry
 /// that contains the batch has its own.
 ///
@@ -274,7 +282,6 @@ impl ItemCursor<'_> {
 #[cfg(test)]
 mod tests {
     use prost::Message;
-    use trellis_queue::Command;
     use trellis_types::{ConnectionId, JobId, Priority, Seconds, TubeName};
 
     use super::*;

@@ -175,6 +175,7 @@ fn write_fields(command: &Command, out: &mut impl FieldWriter) {
                 },
             lost,
             keep_ms,
+            unconfirmed,
         } => {
             if let Some(from_sequence) = from_sequence {
                 out.uint_present(1, *from_sequence);
@@ -184,6 +185,10 @@ fn write_fields(command: &Command, out: &mut impl FieldWriter) {
             }
             out.uint(3, (*lost).into());
             out.uint(4, *keep_ms);
+            out.message(&pb::CloseSession {
+                unconfirmed: unconfirmed.map(Into::into),
+                ..pb::CloseSession::default()
+            });
         }
         Command::Claim(command) => write_fields(command, out),
         Command::Numbered(numbered) => write_fields(&numbered.command, out),
@@ -361,6 +366,7 @@ fn decode_command(command: pb::batch_item::Command) -> Option<Command> {
             },
             lost: close.lost,
             keep_ms: close.keep_ms,
+            unconfirmed: close.unconfirmed.map(Into::into),
         },
         Proto::KeepPause(keep) => Command::KeepPause(tube_name::decode(&keep.tube)?),
         Proto::Identify(worker) => Command::Identify(worker::decode(worker)?),
@@ -452,6 +458,10 @@ mod tests {
                     Command::CloseSession {
                         lost: jobs.len() == 1,
                         keep_ms: from_sequence.unwrap_or_default(),
+                        unconfirmed: jobs.first().map(|job| trellis_queue::UnconfirmedJobs {
+                            from_sequence: job.0 % 2,
+                            keep_ms: from_sequence.unwrap_or_default(),
+                        }),
                         undelivered: UndeliveredJobs {
                             from_sequence,
                             jobs,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use trellis_queue::{LeaderCommand, Setting};
+use trellis_queue::{LeaderCommand, Setting, UnconfirmedJobs};
 use trellis_types::{Epoch, GroupId, IncarnationId, NodeId, Timestamp};
 
 use super::{FrameError, decode_routing_table, tube_name};
@@ -23,6 +23,7 @@ pub fn encode_leader_command(command: &LeaderCommand) -> Bytes {
             Command::ExpireIncarnation((*incarnation).into())
         }
         LeaderCommand::Tick => Command::Tick(pb::Tick {}),
+        LeaderCommand::EndOutage => Command::EndOutage(pb::EndOutage {}),
         LeaderCommand::RecordFault => Command::RecordFault(pb::RecordFault {}),
         LeaderCommand::RecordQueueFault(queue) => {
             Command::RecordQueueFault(tube_name::encode(queue))
@@ -51,12 +52,15 @@ pub fn encode_leader_command(command: &LeaderCommand) -> Bytes {
                 after: after.0,
             })
         }
-        LeaderCommand::OrphanReservations { incarnation, until } => {
-            Command::OrphanReservations(pb::OrphanReservations {
-                incarnation: Some((*incarnation).into()),
-                until: until.0,
-            })
-        }
+        LeaderCommand::OrphanReservations {
+            incarnation,
+            until,
+            unconfirmed,
+        } => Command::OrphanReservations(pb::OrphanReservations {
+            incarnation: Some((*incarnation).into()),
+            until: until.0,
+            unconfirmed: unconfirmed.map(Into::into),
+        }),
         LeaderCommand::SetLag {
             incarnation,
             lag_ms,
@@ -95,6 +99,7 @@ pub fn decode_leader_command(raw: &Bytes) -> Result<LeaderCommand, FrameError> {
             LeaderCommand::ExpireIncarnation(incarnation.into())
         }
         Command::Tick(_) => LeaderCommand::Tick,
+        Command::EndOutage(_) => LeaderCommand::EndOutage,
         Command::RecordFault(_) => LeaderCommand::RecordFault,
         Command::RecordQueueFault(queue) => {
             LeaderCommand::RecordQueueFault(tube_name::decode(&queue).ok_or_else(unknown)?)
@@ -121,6 +126,7 @@ pub fn decode_leader_command(raw: &Bytes) -> Result<LeaderCommand, FrameError> {
         Command::OrphanReservations(orphan) => LeaderCommand::OrphanReservations {
             incarnation: orphan.incarnation.ok_or_else(unknown)?.into(),
             until: Timestamp(orphan.until),
+            unconfirmed: orphan.unconfirmed.map(Into::into),
         },
         Command::SetLag(lag) => LeaderCommand::SetLag {
             incarnation: lag.incarnation.ok_or_else(unknown)?.into(),
@@ -149,6 +155,24 @@ impl From<pb::IncarnationId> for IncarnationId {
         Self {
             node: NodeId(incarnation.node),
             epoch: Epoch(incarnation.epoch),
+        }
+    }
+}
+
+impl From<UnconfirmedJobs> for pb::UnconfirmedJobs {
+    fn from(jobs: UnconfirmedJobs) -> Self {
+        Self {
+            from_sequence: jobs.from_sequence,
+            keep_ms: jobs.keep_ms,
+        }
+    }
+}
+
+impl From<pb::UnconfirmedJobs> for UnconfirmedJobs {
+    fn from(jobs: pb::UnconfirmedJobs) -> Self {
+        Self {
+            from_sequence: jobs.from_sequence,
+            keep_ms: jobs.keep_ms,
         }
     }
 }
@@ -194,7 +218,12 @@ mod tests {
             LeaderCommand::OrphanReservations {
                 incarnation,
                 until: Timestamp(8),
+                unconfirmed: Some(UnconfirmedJobs {
+                    from_sequence: 0,
+                    keep_ms: 3,
+                }),
             },
+            LeaderCommand::EndOutage,
             LeaderCommand::ConfirmHealth(Timestamp(7)),
             LeaderCommand::RetireNode(NodeId(0)),
             LeaderCommand::RevokeReservations {

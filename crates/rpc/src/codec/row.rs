@@ -88,6 +88,7 @@ pub fn decode_row(raw: &[u8]) -> Result<Row, RowError> {
             history_bytes_max: row.history_bytes_max,
             history_cluster_id: row.history_cluster_id,
             default_messages_max: row.default_messages_max,
+            outage_end: Timestamp(row.outage_end),
             replaced_clusters: row.replaced_clusters.into_iter().map(Into::into).collect(),
             retention_pauses: (row.retention_pauses.iter())
                 .map(|pause| RetentionPause {
@@ -182,6 +183,7 @@ fn encode_meta(row: &MetaRow) -> pb::MetaRow {
         history_bytes_max: row.history_bytes_max,
         history_cluster_id: row.history_cluster_id,
         default_messages_max: row.default_messages_max,
+        outage_end: row.outage_end.0,
         first_level_3_job: row.first_level_3_job,
         replaced_clusters: row
             .replaced_clusters
@@ -225,12 +227,18 @@ fn encode_job(row: &JobRow) -> pb::JobRow {
             sequence,
             reserved_at,
             initial_ttr,
+            grace_s,
+            is_taken_over,
+            is_lost,
         } => State::Reserved(pb::job_row::Reserved {
             holder: Some(holder.into()),
             deadline: deadline.0,
             sequence,
             reserved_at: reserved_at.0,
             initial_ttr: initial_ttr.0,
+            grace_s: grace_s.into(),
+            is_taken_over,
+            is_lost,
         }),
         JobState::Buried { sequence } => State::Buried(pb::job_row::Buried { sequence }),
     };
@@ -269,6 +277,9 @@ fn decode_job(row: pb::JobRow) -> Result<JobRow, RowError> {
             sequence: reserved.sequence,
             reserved_at: Timestamp(reserved.reserved_at),
             initial_ttr: Seconds(reserved.initial_ttr),
+            grace_s: u8::try_from(reserved.grace_s).unwrap_or(u8::MAX),
+            is_taken_over: reserved.is_taken_over,
+            is_lost: reserved.is_lost,
         },
         State::Buried(buried) => JobState::Buried {
             sequence: buried.sequence,
@@ -396,6 +407,7 @@ mod tests {
                 history_bytes_max: Some(0),
                 history_cluster_id: 18,
                 default_messages_max: 21,
+                outage_end: Timestamp(22),
                 replaced_clusters: vec![trellis_queue::ReplacedCluster {
                     group: trellis_types::GroupId(21),
                     cluster_id: [22, 23],
@@ -426,6 +438,9 @@ mod tests {
                 sequence: 2,
                 reserved_at: Timestamp(3),
                 initial_ttr: Seconds(0),
+                grace_s: 60,
+                is_taken_over: true,
+                is_lost: true,
             }),
             sample_job(JobState::Buried { sequence: 0 }),
             Row::Incarnation(IncarnationRow {

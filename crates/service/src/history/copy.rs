@@ -221,7 +221,7 @@ fn replace_body(
     let message = &mut draft.message;
     let old_bytes = message.content().len();
     let limit = if is_managed {
-        limits::MESSAGE_BODY_BYTES_MAX
+        local.message_bytes_max()
     } else {
         local.node()?.data_plane().settings().body_bytes_max as usize
     };

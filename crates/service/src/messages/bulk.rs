@@ -1,4 +1,4 @@
-//! Deleting, retrying, redriving and moving messages in bulk.
+//! Deleting, retrying, redriving, moving and releasing messages in bulk.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -14,7 +14,10 @@ use trellis_api::{
     routes,
     tokens::Access,
 };
-use trellis_queue::managed::{BulkCommand, BulkOperation, Cutoff, Phase, QueueError};
+use trellis_queue::{
+    Feature,
+    managed::{BulkCommand, BulkOperation, Cutoff, Phase, QueueError},
+};
 use trellis_types::{JobId, TubeName, limits};
 
 use super::{
@@ -59,6 +62,16 @@ pub(crate) async fn act(
             cx.caller
                 .check(Permission::Queue(Access::Produce, "*"))
                 .map_err(|denied| denied.with_advice(advice))?;
+        }
+        BulkOperation::Release => {
+            let level = cx
+                .local
+                .read_local(|replica| replica.machine.feature_level())?;
+            if !Feature::LongOrphans.is_enabled_at(level) {
+                let detail =
+                    "releasing jobs needs the upgraded cluster; see `trellis upgrade finish`";
+                return Err(Problem::new(Code::UpgradeUnfinished, detail));
+            }
         }
         BulkOperation::Delete { .. } | BulkOperation::Retry => {}
     }
@@ -122,6 +135,7 @@ fn parse_action(body: &bulk::Action) -> Result<BulkOperation, Problem> {
         (Verb::Delete, _) => BulkOperation::Delete {
             include_in_flight: body.in_flight,
         },
+        (Verb::Release, _) => BulkOperation::Release,
         (Verb::Retry, _) => BulkOperation::Retry,
         (Verb::Redrive | Verb::Move, None) => BulkOperation::Redrive,
     })
@@ -250,7 +264,7 @@ pub async fn act_on_selection(
         action,
         BulkOperation::Delete {
             include_in_flight: true
-        }
+        } | BulkOperation::Release
     );
     let is_delete = matches!(action, BulkOperation::Delete { .. });
     let original = selection.clone();

@@ -66,6 +66,7 @@ pub(crate) fn message(view: &MessageView, max_retries: Option<u32>, calendar: Ca
         sent_at: calendar.format(view.created),
         ready_in_ms: remaining_ms.filter(|_| !is_in_flight),
         lease_ends_in_ms: remaining_ms.filter(|_| is_in_flight),
+        orphaned: view.holder == Some(trellis_types::SessionId::ORPHAN),
         key: view.key.clone(),
         labels: view.labels.iter().cloned().collect(),
         died: view.dead_letter.as_ref().map(|dead_letter| Died {

@@ -47,8 +47,9 @@ pub(crate) async fn send(
         ));
     }
     let is_batch = messages.len() > 1;
+    let body_bytes_max = cx.local.message_bytes_max();
     let messages = messages.into_iter().enumerate().map(|(index, message)| {
-        parse_message(message).map_err(|problem| {
+        parse_message(message, body_bytes_max).map_err(|problem| {
             if is_batch {
                 problem.with_path(&format!("messages[{index}]"))
             } else {
@@ -68,8 +69,8 @@ pub(crate) async fn send(
             .for_each(|message| add_trace(&mut message.labels, trace));
     }
     let bytes: usize = messages.iter().map(|message| message.body.len()).sum();
-    if bytes > limits::SEND_BATCH_BYTES_MAX {
-        let max = limits::SEND_BATCH_BYTES_MAX;
+    let max = limits::SEND_BATCH_BYTES_MAX.max(body_bytes_max);
+    if bytes > max {
         let detail = format!("the bodies total {bytes} bytes; the limit is {max}");
         return Err(Problem::new(Code::BatchTooLarge, detail).with_field("messages"));
     }
@@ -97,7 +98,7 @@ fn add_trace(labels: &mut Vec<(String, String)>, trace: &str) {
     }
 }
 
-fn parse_message(message: NewMessage) -> Result<managed::Message, Problem> {
+fn parse_message(message: NewMessage, body_bytes_max: usize) -> Result<managed::Message, Problem> {
     let body = match (&message.body, &message.body_base64) {
         (Some(json), None) => Bytes::copy_from_slice(json.get().as_bytes()),
         (None, Some(text)) => decode_body(text)?,
@@ -109,9 +110,9 @@ fn parse_message(message: NewMessage) -> Result<managed::Message, Problem> {
             return Err(Problem::contradiction("body_base64", detail));
         }
     };
-    if body.len() > limits::MESSAGE_BODY_BYTES_MAX {
-        let (found, max) = (body.len(), limits::MESSAGE_BODY_BYTES_MAX);
-        let detail = format!("the body has {found} bytes; the limit is {max}");
+    if body.len() > body_bytes_max {
+        let found = body.len();
+        let detail = format!("the body has {found} bytes; the limit is {body_bytes_max}");
         return Err(Problem::new(Code::TooLarge, detail).with_field("body"));
     }
     if let Some(key) = &message.key {

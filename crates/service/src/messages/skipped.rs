@@ -48,6 +48,7 @@ pub(super) fn skipped_for(obstacle: BulkObstacle, job: JobId) -> Skipped {
         BulkObstacle::InFlight => (SkipReason::InFlight, None),
         BulkObstacle::InFlightElsewhere => (SkipReason::InFlightElsewhere, None),
         BulkObstacle::NotDeadLetter => (SkipReason::NotDeadLetter, None),
+        BulkObstacle::NotOrphaned => (SkipReason::NotOrphaned, None),
         BulkObstacle::SourceClosed(source) => (SkipReason::SourceClosed, Some(source)),
         BulkObstacle::SourceMissing(source) => (SkipReason::SourceMissing, Some(source)),
         BulkObstacle::InTarget => (SkipReason::InTarget, None),

@@ -10,7 +10,7 @@ use trellis_api::{
     queues::QueueSummary,
     status::{LastFailure, QueueCondition, QueueStatus, error_line},
 };
-use trellis_node::{Node, WorkerCensus};
+use trellis_node::{Node, RunningJobs, WorkerCensus};
 use trellis_push::{Annotations, DeliveryKind, OutgoingMode};
 use trellis_queue::managed::{
     DeliveryBlocker, FailureRecord, ManagedView, MessageView, PerKeyPolicy, Phase, QueueActivity,
@@ -272,12 +272,31 @@ fn status(
         (Some(harmless), Some(backlog)) => Some(combine(backlog, harmless)),
         (cause, backlog) => cause.or(backlog),
     };
-    match (condition, buried_status(activity)) {
+    let mut status = match (condition, buried_status(activity)) {
         (Some(condition), Some(buried)) => combine(condition, buried),
         (None, Some(buried)) if buried.needs_attention => buried,
         (None, Some(buried)) => combine(normal_status(activity, now), buried),
         (condition, None) => condition.unwrap_or_else(|| normal_status(activity, now)),
-    }
+    };
+    status.detail += &describe_orphans(&queue.name, &workers.running, now);
+    status
+}
+
+/// Returns sentences to append about the jobs without a connected worker. They need no attention,
+/// because their workers are usually still running.
+fn describe_orphans(queue: &TubeName, running: &RunningJobs, now: Timestamp) -> String {
+    let (has, returns, them) = match running.orphaned {
+        0 => return String::new(),
+        1 => ("has", "returns in", "it"),
+        _ => ("have", "return within", "them"),
+    };
+    format!(
+        " {} {has} no connected worker, and {returns} {} unless a worker finishes {them}. \
+         `trellis queues release {}` returns {them} now.",
+        job_count(running.orphaned),
+        format_duration(running.orphaned_until.ms_since(now).div_ceil(1_000)),
+        shell_word(queue)
+    )
 }
 
 /// Buried messages need attention while the queue is adding failed ones to them. Older ones are
@@ -375,7 +394,7 @@ fn obstacle_status(
     let waits_for_workers = limit
         .as_ref()
         .is_none_or(|limit| limit.code != QueueCondition::RateLimited && !limit.needs_attention);
-    match stalled_status(activity, now).filter(|_| waits_for_workers) {
+    match stalled_status(activity, &workers.running, now).filter(|_| waits_for_workers) {
         Some(mut stalled) => {
             stalled
                 .detail
@@ -386,10 +405,17 @@ fn obstacle_status(
     }
 }
 
-/// Detects workers that hold messages but do nothing. A worker that stays within the timeout, or
-/// extends its lease, is only slow.
-fn stalled_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
+/// Detects workers that hold messages but do nothing. A delivery that has a timeout is within it,
+/// so its worker is only slow.
+fn stalled_status(
+    activity: &QueueActivity,
+    running: &RunningJobs,
+    now: Timestamp,
+) -> Option<QueueStatus> {
     let queue = &activity.queue;
+    if running.without_timeout < queue.in_flight {
+        return None;
+    }
     let limit_s = STALL_S.max(activity.timeout.0.into());
     let idle_s = now.seconds_since(activity.last_progress.max(queue.oldest?));
     (queue.in_flight > 0 && queue.ready > activity.ready_dead_letters && idle_s >= limit_s).then(

@@ -17,7 +17,7 @@ use crate::{auth::access::Caller, queues::status::add_statuses};
 
 /// The most queues that are named for each condition, which bounds the number of time series.
 const NAMED_PER_CONDITION_MAX: usize = 100;
-/// The most queues whose workers are reported, for the same reason.
+/// The most queues whose workers or running jobs are reported, for the same reason.
 const WORKER_COUNTS_MAX: usize = 1_000;
 
 /// The state of this group's queues and schedules, as one node has applied it.
@@ -29,6 +29,9 @@ pub struct QueueHealth {
     pub needing_attention: Vec<(String, QueueCondition)>,
     /// The number of workers of the oldest queues and plain tubes, where it is known.
     pub workers_by_queue: Vec<(String, u64)>,
+    /// The queues and plain tubes with the longest-running jobs, each with the seconds for which its
+    /// oldest one has run.
+    pub running_age_by_queue: Vec<(String, u64)>,
     /// The longest wait of a ready message in seconds, except in queues that are paused or have
     /// only dead letters.
     pub backlog_age_s: u64,
@@ -103,6 +106,7 @@ impl QueueHealth {
             .iter()
             .any(|(condition, count)| *condition == QueueCondition::OutgoingPaused && *count > 0);
         Self {
+            running_age_by_queue: running_ages(node, census),
             dead_letters: totals.buried + totals.ready_dead_letters,
             failed_jobs: totals.failed_jobs,
             missed_schedules: schedules
@@ -142,4 +146,15 @@ impl QueueHealth {
                 .max(queue.oldest_age_s.unwrap_or_default());
         }
     }
+}
+
+fn running_ages(node: &Node, census: &WorkerCensus) -> Vec<(String, u64)> {
+    let now = node.data_plane().cluster_time().unwrap_or_default();
+    let ages = census.running.iter().filter_map(|(queue, running)| {
+        Some((queue.to_string(), now.seconds_since(running.oldest?)))
+    });
+    let mut ages: Vec<_> = ages.collect();
+    ages.sort_by_key(|(_, age_s)| Reverse(*age_s));
+    ages.truncate(WORKER_COUNTS_MAX);
+    ages
 }

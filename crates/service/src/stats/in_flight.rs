@@ -9,7 +9,7 @@ use trellis_api::{
     routes,
     tokens::Access,
 };
-use trellis_queue::managed::Phase;
+use trellis_queue::managed::{Phase, RunningJob};
 use trellis_types::JobId;
 
 use crate::{
@@ -70,13 +70,16 @@ async fn list_local(
             let mut reserved = replica.machine.reserved_jobs(from);
             let mut found = Vec::new();
             let mut examined = 0;
-            for (job, queue, since) in reserved.by_ref().take(EXAMINED_PER_READ) {
+            for RunningJob {
+                job, queue, since, ..
+            } in reserved.by_ref().take(EXAMINED_PER_READ)
+            {
                 examined += 1;
                 if may_read_all || caller.may(Permission::Queue(Access::Read, queue.as_str())) {
                     found.push((since, job));
                 }
             }
-            (found, examined, reserved.next().map(|(job, ..)| job))
+            (found, examined, reserved.next().map(|running| running.job))
         });
         let (mut found, count, rest) = result.await?;
         examined += count;

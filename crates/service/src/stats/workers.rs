@@ -24,13 +24,25 @@ use crate::{calendar::Calendar, context::Context, routing::fan_out::GROUP_TIMEOU
 
 const LIMIT_DEFAULT: usize = 100;
 
+/// A worker, and whether the entry is for its connections that have ended.
+type WorkerKey = (Option<Arc<WorkerInfo>>, bool);
+
+/// A delivery. They sort by their start.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Delivery {
+    since: Timestamp,
+    job: JobId,
+    queue: TubeName,
+    orphaned_until: Option<Timestamp>,
+}
+
 #[derive(Default)]
 struct WorkerActivity {
     queues: BTreeSet<TubeName>,
     waiting: u64,
     polling: u64,
     in_flight: u64,
-    longest_running: BTreeSet<(Timestamp, JobId, TubeName)>,
+    longest_running: BTreeSet<Delivery>,
 }
 
 impl WorkerActivity {
@@ -64,13 +76,14 @@ pub(crate) async fn list(
     );
     let local_part = local_part?;
     let mut more = false;
-    let mut merged: BTreeMap<Worker, ActiveWorker> = BTreeMap::new();
+    let mut merged: BTreeMap<(Worker, bool), ActiveWorker> = BTreeMap::new();
     for part in others.into_iter().chain([local_part]) {
         more |= part.more;
         for worker in part.workers {
-            match merged.get_mut(&worker.worker) {
+            let key = (worker.worker.clone(), worker.disconnected);
+            match merged.get_mut(&key) {
                 Some(existing) => merge(existing, worker),
-                None => drop(merged.insert(worker.worker.clone(), worker)),
+                None => drop(merged.insert(key, worker)),
             }
         }
     }
@@ -112,7 +125,7 @@ async fn list_local(
             .caller
             .may(Permission::Queue(Access::Read, queue.as_str())),
     };
-    let mut activities: BTreeMap<Option<Arc<WorkerInfo>>, WorkerActivity> = BTreeMap::new();
+    let mut activities: BTreeMap<WorkerKey, WorkerActivity> = BTreeMap::new();
     let (mut next_job, mut next_session) = (Some(JobId(0)), Some(SessionId::default()));
     let mut now = Timestamp::default();
     for _ in 0..EXAMINED_MAX / EXAMINED_PER_READ {
@@ -127,13 +140,15 @@ async fn list_local(
             let mut reserved = next_job
                 .into_iter()
                 .flat_map(|from| machine.reserved_jobs(from));
-            let reservations =
-                reserved
-                    .by_ref()
-                    .take(EXAMINED_PER_READ)
-                    .map(|(job, queue, since)| {
-                        (machine.worker_of(job).cloned(), (since, job, queue.clone()))
-                    });
+            let reservations = reserved.by_ref().take(EXAMINED_PER_READ).map(|running| {
+                let delivery = Delivery {
+                    since: running.since,
+                    job: running.job,
+                    queue: running.queue.clone(),
+                    orphaned_until: running.orphaned_until,
+                };
+                (machine.worker_of(running.job).cloned(), delivery)
+            });
             let reservations: Vec<_> = reservations.collect();
             let mut sessions = next_session
                 .into_iter()
@@ -146,7 +161,7 @@ async fn list_local(
                 waits.push((worker.cloned(), tubes.to_vec()));
             }
             let rest = (
-                reserved.next().map(|entry| entry.0),
+                reserved.next().map(|running| running.job),
                 sessions.next().map(|entry| entry.0),
             );
             (reservations, waits, rest, replica.now)
@@ -156,11 +171,12 @@ async fn list_local(
         now = at;
         for (worker, reservation) in reservations
             .into_iter()
-            .filter(|(_, reservation)| is_wanted(&reservation.2))
+            .filter(|(_, reservation)| is_wanted(&reservation.queue))
         {
-            let activity = activities.entry(worker).or_default();
+            let key = (worker, reservation.orphaned_until.is_some());
+            let activity = activities.entry(key).or_default();
             activity.in_flight += 1;
-            activity.add_queue(reservation.2.clone());
+            activity.add_queue(reservation.queue.clone());
             activity.longest_running.insert(reservation);
             if activity.longest_running.len() > LISTED_PER_WORKER_MAX {
                 activity.longest_running.pop_last();
@@ -169,7 +185,7 @@ async fn list_local(
         for (worker, mut tubes) in waits {
             tubes.retain(is_wanted);
             if !tubes.is_empty() {
-                let activity = activities.entry(worker).or_default();
+                let activity = activities.entry((worker, false)).or_default();
                 activity.waiting += 1;
                 tubes.into_iter().for_each(|tube| activity.add_queue(tube));
             }
@@ -192,7 +208,7 @@ async fn list_local(
         let tubes: Vec<_> = tubes.filter(is_wanted).collect();
         if !tubes.is_empty() {
             let worker = WorkerInfo::from_address(Protocol::Beanstalk, poller.address);
-            let activity = activities.entry(Some(worker)).or_default();
+            let activity = activities.entry((Some(worker), false)).or_default();
             activity.polling += poller.connections;
             tubes.into_iter().for_each(|tube| activity.add_queue(tube));
         }
@@ -206,13 +222,13 @@ async fn list_local(
         entry
             .longest_running
             .first()
-            .map_or(u64::MAX, |(since, ..)| since.0)
+            .map_or(u64::MAX, |delivery| delivery.since.0)
     });
     let calendar = cx.local.calendar(now)?;
     let workers = activities.into_iter().take(limit);
     Ok(Workers {
         workers: workers
-            .map(|(info, entry)| render(info.as_deref(), entry, calendar))
+            .map(|(key, entry)| render(key, entry, calendar))
             .collect(),
         more,
         silent_groups: Vec::new(),
@@ -220,15 +236,18 @@ async fn list_local(
 }
 
 fn render(
-    worker: Option<&WorkerInfo>,
+    (worker, disconnected): WorkerKey,
     activity: WorkerActivity,
     calendar: Calendar,
 ) -> ActiveWorker {
     let now = calendar.now;
-    let messages = activity
-        .longest_running
-        .into_iter()
-        .map(|(since, job, queue)| {
+    let messages = activity.longest_running.into_iter().map(
+        |Delivery {
+             since,
+             job,
+             queue,
+             orphaned_until,
+         }| {
             // A reservation that was made below feature level 2 has no start time.
             let since = if since.0 == 0 { now } else { since };
             HeldMessage {
@@ -236,10 +255,13 @@ fn render(
                 queue: queue.to_string(),
                 since: calendar.format(since),
                 running_ms: now.ms_since(since),
+                returns_in_ms: orphaned_until.map(|until| until.ms_since(now)),
             }
-        });
+        },
+    );
     ActiveWorker {
-        worker: worker.map_or(Worker::UNKNOWN, Into::into),
+        worker: worker.as_deref().map_or(Worker::UNKNOWN, Into::into),
+        disconnected,
         queues: activity.queues.iter().map(ToString::to_string).collect(),
         waiting: activity.waiting,
         polling: activity.polling,

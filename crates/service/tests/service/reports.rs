@@ -101,7 +101,7 @@ fn no_error_text_makes_a_report_fail() {
     let [group, _owner] = groups();
     let blank = json!({"error": " ".repeat(300)}).to_string();
     let huge = json!({"error": "x".repeat(1 << 20), "trace": "y".repeat(2 << 20)}).to_string();
-    assert!(huge.len() <= ReportFailure::ROUTE.request_bytes_max());
+    assert!(huge.len() <= ReportFailure::ROUTE.request_bytes_max(0));
     let cases: [(&[u8], &str); 8] = [
         (br#"{"error": ""}"#, "(no message)"),
         (br#"{"error": null, "trace": "pay"}"#, "(no message)"),

@@ -77,6 +77,9 @@ pub(super) fn run(args: &ProxyArgs) -> Result<(), Failure> {
     result
 }
 
+/// Even with `--drain-timeout 0`, the sessions need a moment to tell their nodes of the stop.
+const DRAIN_TIME_MIN: Duration = Duration::from_millis(200);
+
 async fn serve(args: &ProxyArgs, addresses: &[ListenAddress], proxy: Proxy) -> Result<(), Failure> {
     let mut signals = Signals::new()?.ignoring_hang_up();
     let notifier = SystemdNotifier::from_env();
@@ -106,7 +109,7 @@ async fn serve(args: &ProxyArgs, addresses: &[ListenAddress], proxy: Proxy) -> R
     let stopping = async {
         wait_for_stop_signal(&mut signals).await;
         info!("stopping; waiting for clients to finish their jobs");
-        let limit = Duration::from_secs(args.drain_timeout);
+        let limit = Duration::from_secs(args.drain_timeout).max(DRAIN_TIME_MIN);
         notifier.extend_stop_timeout(limit + EXIT_TIME_MAX);
         tokio::select! {
             drained = timeout(limit, proxy.drain(handover(&notifier), limit)) => if drained.is_err() {

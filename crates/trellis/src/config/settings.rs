@@ -72,8 +72,8 @@ pub(crate) struct Settings {
     pub reads_local: bool,
     /// How long an unreachable node keeps its sessions.
     pub node_lease: Duration,
-    /// How long a reservation lasts after its client's node has failed.
-    pub keep_reservations: KeepReservations,
+    /// How long a reservation outlasts its session, or `None` if that is not configured.
+    pub keep_reservations: Option<KeepReservations>,
     /// How long a command waits for a majority before it fails.
     pub commit_timeout: Duration,
     /// The delay above which a follower is late, or zero if none ever is.
@@ -127,7 +127,17 @@ impl Settings {
     /// Validates the configuration, and returns the first error together with the source of its
     /// value.
     pub(crate) fn check(loaded: &LoadedConfig) -> Result<Self, ConfigError> {
-        Self::check_config(&loaded.config).map_err(|error| loaded.add_source(error))
+        let mut settings =
+            Self::check_config(&loaded.config).map_err(|error| loaded.add_source(error))?;
+        // Unlike a configured `ttr`, the default waits for the feature level that it needs.
+        if !loaded
+            .sources
+            .iter()
+            .any(|(key, _)| key == "keep_reservations")
+        {
+            settings.keep_reservations = None;
+        }
+        Ok(settings)
     }
 
     /// Returns `config` with the derived values of `name`, `peer_address` and `memory_bytes_max`
@@ -291,11 +301,12 @@ impl Settings {
         let keep_reservations = match config.keep_reservations.as_str() {
             "lease" => KeepReservations::Lease,
             "ttr" => KeepReservations::Ttr,
+            "always" => KeepReservations::Always,
             other => {
                 return Err(ConfigError::new(
                     "keep_reservations",
                     quoted(other),
-                    "lease or ttr",
+                    "ttr, always or lease",
                 ));
             }
         };
@@ -395,7 +406,7 @@ impl Settings {
             memory_bytes_max,
             default_max_messages: config.default_max_messages,
             reads_local,
-            keep_reservations,
+            keep_reservations: Some(keep_reservations),
             node_lease: Duration::from_millis(lease),
             commit_timeout: Duration::from_millis(in_range(
                 "commit_timeout_ms",

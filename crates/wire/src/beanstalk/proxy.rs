@@ -54,6 +54,9 @@ pub enum ProxyMessage {
     },
     /// The client has half-closed its connection. It has no reply.
     HangUp,
+    /// The proxy is stopping, and may close the connection while the client has jobs. It implies
+    /// [`Self::HangUp`], and has no reply.
+    Stopping,
     /// The client has gone without `quit`. The node closes the connection.
     End,
     /// Precedes `quit` or [`Self::End`]. The node may then send [`Notice::Spare`] instead of
@@ -160,6 +163,8 @@ impl ProxyMessage {
                 write!(out, "trellis-invalid {} {counter}", keyword(&ERRORS, error))
             }
             Self::HangUp => out.write_str("trellis-hang-up"),
+            // To a node that ignores the further word, this is a hang-up.
+            Self::Stopping => out.write_str("trellis-hang-up stopping"),
             Self::End => out.write_str("trellis-end"),
             Self::Keep => out.write_str("trellis-keep"),
             Self::Answered => out.write_str("trellis-answered"),
@@ -198,7 +203,10 @@ impl ProxyMessage {
                 let counter = counters.find(|counter| counter.key() == key);
                 Self::Invalid { error, counter }
             }
-            "hang-up" => Self::HangUp,
+            "hang-up" => match words.word() {
+                Some("stopping") => Self::Stopping,
+                _ => Self::HangUp,
+            },
             "end" => Self::End,
             "keep" => Self::Keep,
             "answered" => Self::Answered,

@@ -226,6 +226,7 @@ pub(crate) fn commands(c: &mut Criterion) {
             undelivered: UndeliveredJobs::default(),
             lost: false,
             keep_ms: 0,
+            unconfirmed: None,
         }))
     });
 }

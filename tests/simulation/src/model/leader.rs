@@ -52,6 +52,7 @@ impl World {
                 commands.push(LeaderCommand::OrphanReservations {
                     incarnation: open,
                     until,
+                    unconfirmed: None,
                 });
             }
         }

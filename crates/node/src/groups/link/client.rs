@@ -18,7 +18,7 @@ use tonic::Status;
 use trellis_consensus::time;
 use trellis_queue::GroupEntry;
 use trellis_rpc::{ChannelKind, pb};
-use trellis_types::GroupId;
+use trellis_types::{GroupId, JobId};
 
 use super::{
     codec,
@@ -27,6 +27,7 @@ use super::{
 use crate::{
     DataPlane, PeerCalls,
     router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd},
+    session::EndCause,
 };
 
 /// How long a node may take to accept a stream.
@@ -34,6 +35,10 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interval at which a link is checked, and closed if it has no sessions.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long the confirmation of a job waits for a batch of requests. A short job's `delete` comes
+/// sooner, so it costs no message of its own.
+const CONFIRMATION_DELAY_MAX: Duration = Duration::from_millis(200);
 
 /// A batch is sent once it has reached this size. A single message may be larger.
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
@@ -43,8 +48,8 @@ pub(super) const BATCH_BYTES: usize = 256 * 1024;
 pub(crate) struct RemoteSession {
     link: Arc<Link>,
     id: u64,
-    /// Whether the client's connection broke. Dropping the handle reports this to the other node.
-    disconnected: bool,
+    /// Why the session ends. Dropping the handle reports this to the other node.
+    end_cause: EndCause,
     /// The client's address, until it is sent with the first request.
     address: String,
 }
@@ -54,15 +59,23 @@ impl RemoteSession {
         Self {
             link,
             id,
-            disconnected: false,
+            end_cause: EndCause::ByCluster,
             address: String::new(),
         }
     }
 
-    /// Ends the session because the client's connection broke. Its reserved messages count as
-    /// failed.
-    pub(crate) fn disconnect(mut self) {
-        self.disconnected = true;
+    /// Ends the session for `cause`. Only dropping it means [`EndCause::ByCluster`].
+    pub(crate) fn end(mut self, cause: EndCause) {
+        self.end_cause = cause;
+    }
+
+    /// Tells the other node, with the link's next batch, that the client has been given `job`. If
+    /// this node fails, only such jobs stay reserved for their TTR (ADR 0021).
+    pub(crate) fn confirm_job(&self, job: JobId) {
+        self.link.received.lock().push(pb::ReceivedJob {
+            session: self.id,
+            job: job.0,
+        });
     }
 
     pub(crate) fn send(&mut self, request: GroupRequest) {
@@ -71,9 +84,8 @@ impl RemoteSession {
         let _ = self.link.requests.send(pb::LinkRequest {
             session: self.id,
             request,
-            disconnected: false,
             address: std::mem::take(&mut self.address),
-            body: None,
+            ..pb::LinkRequest::default()
         });
     }
 }
@@ -85,10 +97,9 @@ impl Drop for RemoteSession {
         }
         let _ = self.link.requests.send(pb::LinkRequest {
             session: self.id,
-            request: None,
-            disconnected: self.disconnected,
-            address: String::new(),
-            body: None,
+            disconnected: self.end_cause == EndCause::Disconnected,
+            detached: self.end_cause == EndCause::Detached,
+            ..pb::LinkRequest::default()
         });
     }
 }
@@ -203,12 +214,18 @@ impl LinkTask {
     ) {
         let mut idle: Interval = interval(IDLE_CHECK_INTERVAL);
         idle.reset();
+        let mut confirmations = time::ticker(CONFIRMATION_DELAY_MAX);
         loop {
             tokio::select! {
                 first = queued.recv() => {
                     let Some(first) = first else { return };
-                    let batch = next_batch(first, &mut queued, self.link.bodies.limit());
-                    if sender.send(batch).is_err() {
+                    if sender.send(self.batch_of(next_requests(first, &mut queued))).is_err() {
+                        return;
+                    }
+                }
+                _ = confirmations.tick() => {
+                    let batch = self.batch_of(Vec::new());
+                    if !batch.received.is_empty() && sender.send(batch).is_err() {
                         return;
                     }
                 }
@@ -223,6 +240,14 @@ impl LinkTask {
                 }
                 _ = idle.tick() => if self.link.close_if_idle() { return },
             }
+        }
+    }
+
+    fn batch_of(&self, requests: Vec<pb::LinkRequest>) -> pb::LinkRequestBatch {
+        pb::LinkRequestBatch {
+            requests,
+            body_bytes_limit: Some(self.link.bodies.limit()),
+            received: std::mem::take(&mut self.link.received.lock()),
         }
     }
 
@@ -249,11 +274,10 @@ fn is_reply(event: &pb::LinkEvent) -> bool {
     matches!(kind, Some(pb::group_event::Kind::Replies(_)))
 }
 
-fn next_batch(
+fn next_requests(
     first: pb::LinkRequest,
     queued: &mut mpsc::UnboundedReceiver<pb::LinkRequest>,
-    body_bytes_limit: u64,
-) -> pb::LinkRequestBatch {
+) -> Vec<pb::LinkRequest> {
     let mut bytes = first.encoded_len();
     let mut messages = vec![first];
     while bytes < BATCH_BYTES
@@ -262,8 +286,5 @@ fn next_batch(
         bytes += next.encoded_len();
         messages.push(next);
     }
-    pb::LinkRequestBatch {
-        requests: messages,
-        body_bytes_limit: Some(body_bytes_limit),
-    }
+    messages
 }

@@ -23,6 +23,8 @@ pub(super) struct Link {
     /// `None` once the link has closed.
     pub(super) sessions: Mutex<Option<SessionCallbacks>>,
     pub(super) bodies: Arc<BodyReceiver>,
+    /// The jobs that clients have been given, until the next batch confirms them.
+    pub(super) received: Mutex<Vec<pb::ReceivedJob>>,
 }
 
 #[derive(Default)]
@@ -44,6 +46,7 @@ impl Link {
             requests,
             sessions,
             bodies,
+            received: Mutex::default(),
         };
         (Arc::new(link), queued)
     }

@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 use trellis_consensus::blocking;
 use trellis_rpc::pb;
+use trellis_types::JobId;
 use trellis_wire::beanstalk::Request;
 
 use super::{bodies::BodySender, client::BATCH_BYTES, codec, session::GroupSession};
@@ -26,7 +27,7 @@ use crate::{
     drain_policy::ClientDrain,
     groups::held_lists::HeldLists,
     router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd},
-    session::{Phase, SessionTable},
+    session::{EndCause, Phase, SessionTable},
 };
 
 /// How long sessions outlive a broken stream if their reservations cannot be orphaned for at least
@@ -85,9 +86,8 @@ pub(crate) fn serve(
                     // If the reservations will be orphaned for long enough, end the sessions now.
                     // Their workers can then take them over at once through another node
                     // (ADR 0021).
-                    let table = |table: &mut SessionTable| {
-                        table.orphans_reservations() && table.orphan_ms >= GRACE_MS
-                    };
+                    let table =
+                        |table: &mut SessionTable| table.orphan_periods.doubtful_ms >= GRACE_MS;
                     if sessions.data_plane.0.with_sessions(table) {
                         return;
                     }
@@ -119,10 +119,25 @@ impl ServedSessions {
             self.body_limit = batch.body_bytes_limit();
             let _ = self.events.send(Outbound::BodyLimit(self.body_limit));
         }
+        self.confirm_jobs(&batch.received);
         let is_ready = self.data_plane.is_ready();
         for request in batch.requests {
             self.handle(request, is_ready);
         }
+    }
+
+    fn confirm_jobs(&self, received: &[pb::ReceivedJob]) {
+        if received.is_empty() {
+            return;
+        }
+        self.data_plane.with_machine(|machine| {
+            let mut table = self.data_plane.0.sessions.lock();
+            for pb::ReceivedJob { session, job } in received {
+                if let Some(Some(group_session)) = self.by_id.get(session) {
+                    table.confirm_job(group_session.session().id(), JobId(*job), machine);
+                }
+            }
+        });
     }
 
     fn handle(&mut self, message: pb::LinkRequest, is_ready: bool) {
@@ -132,10 +147,14 @@ impl ServedSessions {
         }
         // A message without a request closes the session.
         let Some(request) = message.request else {
-            if let Some(Some(group_session)) = self.by_id.remove(&message.session)
-                && message.disconnected
-            {
-                group_session.disconnect();
+            if let Some(Some(group_session)) = self.by_id.remove(&message.session) {
+                group_session.end(if message.disconnected {
+                    EndCause::Disconnected
+                } else if message.detached {
+                    EndCause::Detached
+                } else {
+                    EndCause::ByCluster
+                });
             }
             return;
         };
@@ -343,7 +362,6 @@ fn is_on_disk(body: &PinnedBody) -> bool {
 mod tests {
     use bytes::Bytes;
     use futures::FutureExt as _;
-    use trellis_types::JobId;
 
     use super::*;
 

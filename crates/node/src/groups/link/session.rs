@@ -20,7 +20,7 @@ use crate::{
     context::NodeContext,
     reply_queue::ReplyQueue,
     router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability},
-    session::{Phase, SessionKind},
+    session::{EndCause, Phase, SessionKind},
 };
 
 pub(crate) struct GroupSession {
@@ -51,7 +51,7 @@ impl GroupSession {
             on_event: on_event.clone(),
         });
         let mut session = Session::open(&data_plane.0, kind, sink)?;
-        session.drop_is_disconnect = false;
+        session.drop_cause = EndCause::ByCluster;
         Ok(Self {
             session,
             data_plane: data_plane.clone(),
@@ -60,10 +60,9 @@ impl GroupSession {
         })
     }
 
-    /// Ends the session because the client's connection broke. Its reserved messages count as
-    /// failed.
-    pub(crate) fn disconnect(mut self) {
-        self.session.drop_is_disconnect = true;
+    /// Ends the session for `cause`. Only dropping it means [`EndCause::ByCluster`].
+    pub(crate) fn end(mut self, cause: EndCause) {
+        self.session.drop_cause = cause;
     }
 
     pub(crate) fn session(&self) -> &Session {

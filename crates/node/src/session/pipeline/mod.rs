@@ -99,6 +99,9 @@ pub(crate) struct SessionState {
     reserved_jobs: BTreeSet<JobId>,
     /// Whether the session may have reserved a job that is not in `reserved_jobs`.
     has_untracked_jobs: bool,
+    /// For a session of another group's node: that node has passed the reservations with a lower
+    /// sequence number to its client.
+    pub(crate) confirmed_sequence: u64,
     /// During a drain, the time of the latest request or reply. Reserves are refused while this is
     /// set.
     pub(crate) quiet_since: Option<Instant>,
@@ -276,6 +279,7 @@ impl SessionState {
             inflight_claims: 0,
             reserved_jobs: BTreeSet::new(),
             has_untracked_jobs: false,
+            confirmed_sequence: 0,
             quiet_since: None,
             blocking_batch: None,
             undelivered_jobs: Vec::new(),

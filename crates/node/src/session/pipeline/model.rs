@@ -45,6 +45,7 @@ impl SessionState {
             inflight_claims: self.inflight_claims,
             reserved_jobs: self.reserved_jobs.clone(),
             has_untracked_jobs: self.has_untracked_jobs,
+            confirmed_sequence: self.confirmed_sequence,
             quiet_since: self.quiet_since,
             blocking_batch: self.blocking_batch,
             undelivered_jobs: self.undelivered_jobs.clone(),
@@ -82,6 +83,7 @@ impl SessionState {
             .hash(hash);
         (&self.undelivered_jobs, &self.reserved_jobs).hash(hash);
         self.has_untracked_jobs.hash(hash);
+        self.confirmed_sequence.hash(hash);
         self.blocking_batch.map(|id| batches.age_of(id)).hash(hash);
         for slot in &self.slots {
             // The kind of request is enough. Simulated clients follow a script, so the slot number

@@ -66,7 +66,7 @@ fn a_worker_is_served_until_its_last_job_is_finished() {
 fn a_reserve_is_closed_before_it_is_applied_and_its_job_is_not_counted() {
     let mut fixture = SessionFixture::new();
     let worker = fixture.connect();
-    fixture.table.orphan_ms = 10_000;
+    fixture.table.orphan_periods.interrupted_ms = 10_000;
     fixture.send(&worker, [put("a")]);
     fixture.commit_all();
     fixture.send(&worker, [RESERVE]);

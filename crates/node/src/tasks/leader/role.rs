@@ -94,6 +94,8 @@ async fn run_term(context: &Arc<NodeContext>, consensus: &Consensus, term: u64) 
             manual_link("docs/operations/clocks.md")
         ),
     }
+    let leaderless = context.clock.time_since_last_ping(clock.now(now), now);
+    let follows_outage = leaderless.is_none_or(|time| time > context.settings.outage_min());
     let (sender, events) = mpsc::channel(EVENTS_MAX);
     let state = Arc::new(LeaderState {
         clock,
@@ -116,7 +118,7 @@ async fn run_term(context: &Arc<NodeContext>, consensus: &Consensus, term: u64) 
         last_timestamp,
         now,
     )
-    .run(events, role)
+    .run(events, role, follows_outage)
     .await;
     *context.leader.lock() = None;
     info!(term, "no longer the leader");

@@ -179,6 +179,7 @@ impl IncomingStream {
                 stream,
                 number: pong.number,
                 applied: pong.applied,
+                next_sequence: pong.next_sequence,
                 incidents: IncidentReport {
                     total: pong.incidents,
                     queues: pong.queue_incidents,

@@ -4,6 +4,7 @@
 mod dead_nodes;
 mod health;
 mod incarnations;
+mod outages;
 mod streams;
 
 use std::{
@@ -28,8 +29,9 @@ use crate::{
     context::NodeContext,
     incidents::Faults,
     leader::{
-        DeliveryLeases, LeaderEvent, LivenessTracker, ProposalBatcher, faults::FaultDetector,
-        handle::LeaderState, liveness_log::log_liveness_changes, quorum_ack::LastQuorumAck,
+        DeliveryLeases, LeaderEvent, LivenessTracker, ProposalBatcher,
+        confirmed::ConfirmedReservations, faults::FaultDetector, handle::LeaderState,
+        liveness_log::log_liveness_changes, quorum_ack::LastQuorumAck,
     },
     throttle::is_other_work_recent,
 };
@@ -94,6 +96,9 @@ pub(super) struct LeaderTask {
     batcher: ProposalBatcher,
     liveness: LivenessTracker,
     leases: DeliveryLeases,
+    confirmed: ConfirmedReservations,
+    /// The next entry must announce the end of an outage.
+    has_unrecorded_outage: bool,
     faults: FaultDetector,
     /// The number of proposals in flight that record faults.
     fault_proposals: usize,
@@ -125,6 +130,7 @@ impl LeaderTask {
         now: Instant,
     ) -> Self {
         let applied_index = *consensus.applied().borrow();
+        let next_sequence = consensus.with_machine(Machine::next_sequence);
         Self {
             context,
             consensus,
@@ -134,6 +140,8 @@ impl LeaderTask {
             batcher: ProposalBatcher::default(),
             liveness: LivenessTracker::new(now),
             leases: DeliveryLeases::new(last_timestamp, applied_index),
+            confirmed: ConfirmedReservations::new(next_sequence),
+            has_unrecorded_outage: false,
             faults: FaultDetector::new(),
             fault_proposals: 0,
             uncommitted_faults: Faults::default(),
@@ -152,12 +160,17 @@ impl LeaderTask {
         }
     }
 
-    /// Runs until this node no longer leads the term.
+    /// Runs until this node no longer leads the term. `follows_outage` says whether the cluster had
+    /// no leader for longer than an election takes.
     pub(super) async fn run(
         mut self,
         mut events: mpsc::Receiver<LeaderEvent>,
         mut role: watch::Receiver<Role>,
+        follows_outage: bool,
     ) {
+        if follows_outage && !self.has_foreign_state() {
+            self.on_outage();
+        }
         self.propose_initial_settings().await;
         self.suspend_dead(|_| true).await;
         let mut applied = self.consensus.applied();
@@ -274,7 +287,9 @@ impl LeaderTask {
 
     async fn propose_batches(&mut self) {
         let in_flight_bytes_max = 2 * self.consensus.settings().window_bytes;
+        self.detect_outage();
         while !self.quorum_lost()
+            && !self.has_unrecorded_outage
             && let Some(entry) = self.batcher.next_entry(in_flight_bytes_max)
         {
             self.last_client_entry = Some(time::now());
@@ -307,9 +322,15 @@ impl LeaderTask {
     async fn propose(
         &mut self,
         batches: Vec<Bytes>,
-        commands: Vec<LeaderCommand>,
+        mut commands: Vec<LeaderCommand>,
         kind: ProposalKind,
     ) {
+        // An entry has either batches or leader commands, so batches wait for the announcement.
+        self.detect_outage();
+        let ends_outage = self.has_unrecorded_outage && batches.is_empty();
+        if ends_outage {
+            commands.push(LeaderCommand::EndOutage);
+        }
         let payload = Payload {
             timestamp: self.next_timestamp(),
             batches,
@@ -321,6 +342,10 @@ impl LeaderTask {
             .await
             .map_err(|_| "timed out submitting the proposal to consensus".to_owned())
             .and_then(|submitted| submitted.map_err(|error| error.to_string()));
+        // If this entry fails later, so do all that follow it.
+        if ends_outage && submitted.is_ok() {
+            self.has_unrecorded_outage = false;
+        }
         match submitted {
             Ok(proposal) => self.proposals.push(Box::pin(async move {
                 let result = proposal.await.map_err(|error| error.to_string());
@@ -390,6 +415,7 @@ impl LeaderTask {
         let now = time::now();
         self.checks += 1;
         let age = self.quorum_age(now);
+        self.detect_outage();
         self.last_quorum_ack.observe(age, now);
         if age > self.context.settings.election_timeout_max {
             if !std::mem::replace(&mut *self.state.quorum_lost.lock(), true) {
@@ -411,6 +437,10 @@ impl LeaderTask {
             self.liveness.reset(now);
             self.faults.report_cluster_fault();
         }
+        if self.has_unrecorded_outage {
+            self.propose_commands(Vec::new(), None).await;
+            self.propose_batches().await;
+        }
         let views: Vec<_> = self
             .consensus
             .with_machine(|machine| machine.incarnations().collect());
@@ -420,10 +450,12 @@ impl LeaderTask {
             .values()
             .map(|stream| stream.incarnation)
             .collect();
-        self.leases.retain(|incarnation| {
+        let is_current = |incarnation| {
             connected.contains(&incarnation)
                 || views.iter().any(|view| view.open == Some(incarnation))
-        });
+        };
+        self.leases.retain(is_current);
+        self.confirmed.retain(is_current);
         // A suspension may have been lost after the lease was revoked. Only a resume makes that
         // lease renewable again.
         let views = views.into_iter().map(|view| {

@@ -149,8 +149,9 @@ impl Machine {
                 undelivered,
                 lost,
                 keep_ms,
+                unconfirmed,
             } => {
-                self.close_session(session, undelivered, *lost, *keep_ms, out);
+                self.close_session(session, undelivered, *lost, *keep_ms, *unconfirmed, out);
                 return CommandStatus::NoReply;
             }
             Command::Claim(command) => return self.claim(session, command, out),

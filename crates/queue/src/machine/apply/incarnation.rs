@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 
 use trellis_types::{ConnectionId, IncarnationId, JobId, NodeId, SessionId, Timestamp};
 
+use super::orphans::OrphanPeriod;
 use crate::{
     Event, Feature, Key, Outcome,
     machine::{Machine, state::IncarnationState},
@@ -94,7 +95,7 @@ impl Machine {
             .filter(|(_, (job, _))| {
                 self.reservations
                     .get(job)
-                    .is_some_and(|reservation| reservation.reserved_at > after)
+                    .is_some_and(|found| found.reserved_at > after && !found.is_taken_over)
             })
             .collect();
         for (job, connection) in undelivered.into_values() {
@@ -129,31 +130,31 @@ impl Machine {
     /// All its blocked reserves are removed first, so that its sessions cannot receive each other's
     /// jobs. Its jobs are then released in reservation order, and its tube references are removed.
     pub(super) fn end_incarnation(&mut self, incarnation: IncarnationId, out: &mut Outcome) {
-        self.end_incarnation_with_grace(incarnation, Timestamp(0), out);
+        self.end_incarnation_with_grace(incarnation, OrphanPeriod::default(), out);
     }
 
-    /// Like [`Self::end_incarnation`], but orphans the eligible reservations until the time `until`
-    /// instead of releasing them.
+    /// Like [`Self::end_incarnation`], but orphans the eligible reservations instead of releasing
+    /// them.
     pub(super) fn end_incarnation_with_grace(
         &mut self,
         incarnation: IncarnationId,
-        until: Timestamp,
+        period: OrphanPeriod,
         out: &mut Outcome,
     ) {
         let Some(state) = self.incarnations.get(&incarnation) else {
             return;
         };
         let connections: Vec<ConnectionId> = state.sessions.keys().copied().collect();
-        let reservations: BTreeMap<u64, JobId> = state
-            .sessions
-            .values()
-            .flat_map(|session| {
-                session
-                    .reservations
-                    .iter()
-                    .map(|(sequence, job)| (*sequence, *job))
-            })
-            .collect();
+        let mut reservations: BTreeMap<u64, (JobId, OrphanPeriod)> = BTreeMap::new();
+        for (&connection, session) in &state.sessions {
+            let id = SessionId {
+                incarnation,
+                connection,
+            };
+            let period = self.orphan_period_of(id, period);
+            let own = session.reservations.iter();
+            reservations.extend(own.map(|(sequence, job)| (*sequence, (*job, period))));
+        }
 
         self.record_fault();
         self.mark_dirty(Key::Incarnation(incarnation.node));
@@ -164,10 +165,11 @@ impl Machine {
             });
         }
         for owner in self.resumable.owners_in(incarnation) {
+            let until = self.orphan_period_of(owner, period).until;
             self.detach_resumable(owner, until, false);
         }
-        for job in reservations.into_values() {
-            if self.orphan(job, until) {
+        for (job, period) in reservations.into_values() {
+            if self.orphan(job, period, false) {
                 continue;
             }
             self.record_attempt(job, AttemptOutcome::Interrupted);

@@ -15,8 +15,13 @@ impl Machine {
             LeaderCommand::ExpireIncarnation(incarnation) => {
                 self.end_incarnation(*incarnation, out)
             }
-            LeaderCommand::OrphanReservations { incarnation, until } => {
-                self.end_incarnation_with_grace(*incarnation, *until, out)
+            LeaderCommand::OrphanReservations {
+                incarnation,
+                until,
+                unconfirmed,
+            } => {
+                let period = self.orphan_period(*until, *unconfirmed);
+                self.end_incarnation_with_grace(*incarnation, period, out)
             }
             LeaderCommand::RevokeReservations { incarnation, after } => {
                 self.revoke_reservations(*incarnation, *after, out)
@@ -42,8 +47,8 @@ impl Machine {
                 }
             }
             LeaderCommand::ConfirmHealth(through) => self.confirm_health(*through, out),
-            // `apply` has already advanced the time and fired the timers.
-            LeaderCommand::Tick => {}
+            // `apply` has already advanced the time, recorded the outage and fired the timers.
+            LeaderCommand::Tick | LeaderCommand::EndOutage => {}
         }
     }
 

@@ -14,6 +14,7 @@ mod lagging;
 mod leader;
 mod managed;
 mod orphans;
+mod outages;
 mod pause;
 mod put;
 mod reserve;
@@ -53,6 +54,7 @@ impl Machine {
         if self.meta.resume_retention(self.meta.now) {
             self.reindex_all_ages(&mut out);
         }
+        self.record_outage_end(&entry.content);
         self.fire_timers(timer_budget(&entry.content, has_backlog), &mut out);
         if reindex_at.is_some_and(|at| at <= self.meta.now) {
             self.continue_reindexing(&mut out);

@@ -114,6 +114,13 @@ impl Machine {
             } else {
                 Seconds(0)
             },
+            grace_s: match holder {
+                // No client has a provisional lease.
+                SessionId::PROVISIONAL => 0,
+                _ => self.outage_grace_s(ttr),
+            },
+            is_taken_over: false,
+            is_lost: false,
         };
         self.transition(id, state, |job| job.reserves = attempt);
         self.on_delivery_started(id, tube, body_bytes, ready_since);

@@ -217,9 +217,16 @@ impl Machine {
         };
         self.mark_dirty(Key::Job(kept.job));
         self.clear_pull_worker(kept.job);
+        // Orphaning has removed the grace of a deadline that it shortened.
+        let grace_s = match self.reservation_length(kept.job) {
+            Some(length) if kept.deadline != current.deadline => self.outage_grace_s(length),
+            _ => current.grace_s,
+        };
         let moved = Reservation {
             holder,
             deadline: kept.deadline,
+            grace_s,
+            is_lost: false,
             ..current
         };
         self.transition(kept.job, moved.state(), |_| {});
@@ -236,13 +243,10 @@ impl Machine {
         record.map_or(0, |record| record.first_own_sequence)
     }
 
-    /// Returns whether `job` is a message of a managed queue whose reservation is orphaned because
-    /// the connection from a proxy broke. A message that crashes the machine of its worker must not
-    /// be retried forever.
-    pub(super) fn is_message_of_lost_proxy(&self, job: JobId) -> bool {
+    /// Returns whether the job's reservation is orphaned because the connection from a proxy broke.
+    pub(super) fn is_job_of_lost_proxy(&self, job: JobId) -> bool {
         let orphaned = self.orphaned_reservation(job);
         orphaned.is_some_and(|orphaned| self.resumable.is_lost(orphaned))
-            && self.queue_of(job).is_some()
     }
 
     fn orphaned_reservation(&self, job: JobId) -> Option<KeptReservation> {

@@ -4,7 +4,7 @@ use trellis_types::{JobId, SessionId};
 
 use super::managed::faults::AbandonReason;
 use crate::{
-    CommandReply, Event, Feature, Outcome, UndeliveredJobs,
+    CommandReply, Event, Feature, Outcome, UnconfirmedJobs, UndeliveredJobs,
     machine::{Machine, state::Session},
     managed::{AttemptOutcome, ManagedReply},
 };
@@ -58,13 +58,16 @@ impl Machine {
         undelivered: &UndeliveredJobs,
         lost: bool,
         keep_ms: u64,
+        unconfirmed: Option<UnconfirmedJobs>,
         out: &mut Outcome,
     ) {
         self.unblock(session);
         let first_own = self.first_own_sequence(session);
+        let period = self.orphan_period(self.meta.now.after_ms(keep_ms), unconfirmed);
+        let period = self.orphan_period_of(session, period);
         match keep_ms {
             0 => self.finish_resumable(session),
-            _ => self.detach_resumable(session, self.meta.now.after_ms(keep_ms), lost),
+            _ => self.detach_resumable(session, period.until, lost),
         }
         let reservations: Vec<(u64, JobId)> = self
             .session(session)
@@ -84,7 +87,7 @@ impl Machine {
                 || undelivered.jobs.contains(&job);
             if undelivered && tracks_undelivered {
                 self.make_ready_undelivered(job, out);
-            } else if self.orphan(job, self.meta.now.after_ms(keep_ms)) {
+            } else if self.orphan(job, period, lost) {
                 continue;
             } else if lost && self.queue_of(job).is_some() {
                 self.abandon(job, AbandonReason::Disconnected, |_| {}, out);

@@ -156,6 +156,7 @@ impl Machine {
         let state = Reservation {
             holder,
             deadline,
+            grace_s: self.outage_grace_s(ttr),
             ..reservation
         }
         .state();

@@ -13,7 +13,6 @@ use crate::{
         Machine,
         state::{Job, Timer},
     },
-    managed::AttemptOutcome,
 };
 
 impl Machine {
@@ -62,14 +61,12 @@ impl Machine {
         match timer {
             Timer::Delayed(job) => self.make_ready(job, out),
             Timer::Pause(tube) => self.end_pause(tube, out),
-            Timer::Ttr(job) if self.is_message_of_lost_proxy(job) => {
+            Timer::Ttr(job) if self.extend_after_outage(job) => {}
+            Timer::Ttr(job) if self.is_message_of_lost_client(job) => {
                 self.abandon(job, AbandonReason::Disconnected, |_| {}, out);
             }
             Timer::Ttr(job) if self.is_provisional(job) => self.make_ready_undelivered(job, out),
-            Timer::Ttr(job) if self.is_orphaned(job) => {
-                self.record_attempt(job, AttemptOutcome::Interrupted);
-                self.make_ready(job, out);
-            }
+            Timer::Ttr(job) if self.is_orphaned(job) => self.release_orphan(job, out),
             Timer::Ttr(job) => {
                 self.meta.job_timeouts = self.meta.job_timeouts.saturating_add(1);
                 let count_timeout = |job: &mut Job| {

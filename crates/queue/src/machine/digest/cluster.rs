@@ -33,6 +33,7 @@ pub(super) fn meta(row: &MetaRow) -> u64 {
         retention_pauses,
         default_messages_max,
         replaced_clusters,
+        outage_end,
     } = row;
     let mut hash = RowHasher::new(1);
     hash.write_u64(now.0);
@@ -62,6 +63,7 @@ pub(super) fn meta(row: &MetaRow) -> u64 {
         hash.write_tagged_option(12, Some(u64::from(group.0)));
         hash.write_words(*cluster_id);
     }
+    hash.write_tagged(13, outage_end.0);
     hash.finish()
 }
 

@@ -82,6 +82,9 @@ fn hash_state(state: JobState, hash: &mut RowHasher) {
             sequence,
             reserved_at,
             initial_ttr,
+            grace_s,
+            is_taken_over,
+            is_lost,
         } => {
             hash.write_u64(3);
             hash.write_session(holder);
@@ -93,6 +96,9 @@ fn hash_state(state: JobState, hash: &mut RowHasher) {
                 hash.write_u64(reserved_at.0);
             }
             hash.write_tagged(6, initial_ttr.0.into());
+            hash.write_tagged(10, grace_s.into());
+            hash.write_tagged(11, is_taken_over.into());
+            hash.write_tagged(12, is_lost.into());
         }
         JobState::Buried { sequence } => {
             hash.write_u64(4);

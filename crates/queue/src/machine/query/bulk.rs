@@ -27,6 +27,8 @@ impl Machine {
             BulkOperation::Delete {
                 include_in_flight: true,
             } => None,
+            BulkOperation::Release if self.is_orphaned(job) => None,
+            BulkOperation::Release => Some(BulkObstacle::NotOrphaned),
             _ if is_in_flight => Some(BulkObstacle::InFlight),
             BulkOperation::Move(to) if self.tube_id(to) == Some(holder) => {
                 Some(BulkObstacle::InTarget)

@@ -3,7 +3,7 @@
 
 use std::ops::{Bound, Range};
 
-use trellis_types::{JobId, Priority, SessionId, Timestamp, TubeName};
+use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp, TubeName};
 
 use crate::{
     KeyFilter, MessageCursor, MessageViewPage, TubeId,
@@ -11,7 +11,7 @@ use crate::{
         Machine,
         state::{ManagedQueue, PackedState, ReadyKey},
     },
-    managed::{KeyBlocker, KeyView, MessageGroupId, MessageView, Phase},
+    managed::{KeyBlocker, KeyView, MessageGroupId, MessageView, Phase, RunningJob},
 };
 
 /// To list a queue's messages in flight, a query scans the reservations of all tubes. It skips up
@@ -207,17 +207,20 @@ impl Machine {
             .filter_map(|job| self.message(job.id))
     }
 
-    /// Returns the reserved jobs in order of ID, starting at `from`. Each comes with its tube and
-    /// the start of its reservation, which is 0 if unknown.
-    pub fn reserved_jobs(
-        &self,
-        from: JobId,
-    ) -> impl Iterator<Item = (JobId, &TubeName, Timestamp)> + '_ {
+    /// Returns the reserved jobs in order of ID, starting at `from`.
+    pub fn reserved_jobs(&self, from: JobId) -> impl Iterator<Item = RunningJob<'_>> {
         self.reservations
             .range(from..)
             .filter_map(|(id, reservation)| {
                 let tube = self.tubes.get(self.jobs.get(*id)?.tube)?;
-                Some((*id, &tube.name, reservation.reserved_at))
+                let is_orphaned = reservation.holder == SessionId::ORPHAN;
+                Some(RunningJob {
+                    job: *id,
+                    queue: &tube.name,
+                    since: reservation.reserved_at,
+                    has_timeout: reservation.initial_ttr != Seconds(u32::MAX),
+                    orphaned_until: is_orphaned.then_some(reservation.deadline),
+                })
             })
     }
 

@@ -14,6 +14,12 @@ impl Machine {
         (!incarnation.suspended).then_some(holder)
     }
 
+    /// Returns the session that has reserved the job, and the reservation's sequence number.
+    pub fn holder_and_sequence(&self, job: JobId) -> Option<(SessionId, u64)> {
+        let reservation = self.reservations.get(&job)?;
+        Some((reservation.holder, reservation.sequence))
+    }
+
     /// Returns the worker that holds the job, if it is known.
     pub fn worker_of(&self, job: JobId) -> Option<&Arc<WorkerInfo>> {
         let session_worker = || {

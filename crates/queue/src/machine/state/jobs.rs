@@ -174,6 +174,10 @@ pub(crate) struct Reservation {
     pub(crate) reserved_at: Timestamp,
     /// The TTR that was granted when the reservation began, or 0 if it is not recorded.
     pub(crate) initial_ttr: Seconds,
+    /// [`JobState::Reserved`] describes this field and the next two.
+    pub(crate) grace_s: u8,
+    pub(crate) is_taken_over: bool,
+    pub(crate) is_lost: bool,
 }
 
 impl Reservation {
@@ -185,12 +189,18 @@ impl Reservation {
                 sequence,
                 reserved_at,
                 initial_ttr,
+                grace_s,
+                is_taken_over,
+                is_lost,
             } => Some(Self {
                 holder,
                 deadline,
                 sequence,
                 reserved_at,
                 initial_ttr,
+                grace_s,
+                is_taken_over,
+                is_lost,
             }),
             _ => None,
         }
@@ -203,6 +213,9 @@ impl Reservation {
             sequence: self.sequence,
             reserved_at: self.reserved_at,
             initial_ttr: self.initial_ttr,
+            grace_s: self.grace_s,
+            is_taken_over: self.is_taken_over,
+            is_lost: self.is_lost,
         }
     }
 }

@@ -14,6 +14,7 @@ mod level_4;
 mod limits;
 mod memory;
 mod ordering;
+mod orphans;
 mod provisional;
 mod pulling;
 mod random;
@@ -250,6 +251,7 @@ impl Fixture {
                 undelivered,
                 lost: true,
                 keep_ms: 0,
+                unconfirmed: None,
             },
         );
     }
@@ -261,6 +263,7 @@ impl Fixture {
             undelivered,
             lost: true,
             keep_ms: 0,
+            unconfirmed: None,
         };
         assert_eq!(self.submit(session, close), CommandStatus::NoReply);
     }

@@ -320,6 +320,7 @@ fn command() -> impl Strategy<Value = Command> {
         any::<bool>().prop_map(|include_in_flight| BulkOperation::Delete { include_in_flight }),
         Just(BulkOperation::Retry),
         Just(BulkOperation::Redrive),
+        Just(BulkOperation::Release),
         queue().prop_map(BulkOperation::Move),
     ];
     let bulk = (queue(), vec(job(), 1..4), action).prop_map(|(tube, jobs, action)| BulkCommand {
@@ -398,6 +399,7 @@ fn command() -> impl Strategy<Value = Command> {
             undelivered: UndeliveredJobs::default(),
             lost,
             keep_ms: seconds * 1_000,
+            unconfirmed: None,
         }),
     ];
     let beanstalk_command = beanstalk_command.boxed();
@@ -495,6 +497,7 @@ proptest! {
                 10 => fixture.set(Setting::HistoryBytesMax(ms.saturating_sub(200))),
                 11 => fixture.apply_leader_command(LeaderCommand::RecordQueueFault(name("a"))),
                 12 => fixture.set(Setting::DefaultMessagesMax(ms % 8)),
+                13 => fixture.apply_leader_command(LeaderCommand::EndOutage),
                 _ => {}
             }
             // `submit` runs `Machine::check` after the entry.

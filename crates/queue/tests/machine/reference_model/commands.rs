@@ -1,6 +1,8 @@
 //! The reference model's implementation of batches and client commands.
 
-use trellis_queue::{Batch, BatchStatus, Command, CommandReply, CommandStatus, Event};
+use trellis_queue::{
+    Batch, BatchStatus, Command, CommandReply, CommandStatus, Event, UnconfirmedJobs,
+};
 use trellis_types::{IncarnationId, JobId, Seconds, SessionId, Timestamp, TubeName};
 
 use super::{BlockedReserve, Job, ReferenceModel, State};
@@ -118,6 +120,8 @@ impl ReferenceModel {
                     releases: 0,
                     buries: 0,
                     kicks: 0,
+                    has_grace: false,
+                    is_taken_over: false,
                     body_bytes: body.len() as u32,
                     body_crc: crc32c::crc32c(body),
                 });
@@ -173,15 +177,18 @@ impl ReferenceModel {
                     None => CommandReply::NotFound,
                 }
             }
-            Command::Touch { job } => match self.job_reserved_by(session, *job) {
-                Some(found) => {
-                    if let State::Reserved(_, deadline, ..) = &mut found.state {
-                        *deadline = after_delay(found.ttr);
+            Command::Touch { job } => {
+                match (self.feature_level, self.job_reserved_by(session, *job)) {
+                    (level, Some(found)) => {
+                        found.has_grace = level >= 9;
+                        if let State::Reserved(_, deadline, ..) = &mut found.state {
+                            *deadline = after_delay(found.ttr);
+                        }
+                        CommandReply::Touched
                     }
-                    CommandReply::Touched
+                    (_, None) => CommandReply::NotFound,
                 }
-                None => CommandReply::NotFound,
-            },
+            }
             Command::Kick { tube, bound } => {
                 let kick_buried = self.first_buried(tube).is_some();
                 self.kick(tube, *bound, kick_buried)
@@ -242,6 +249,7 @@ impl ReferenceModel {
             Command::CloseSession {
                 undelivered,
                 keep_ms,
+                unconfirmed,
                 ..
             } => {
                 self.blocked_reserves
@@ -257,6 +265,7 @@ impl ReferenceModel {
                                     .is_some_and(|from| sequence >= from))
                     },
                     now.after_ms(*keep_ms),
+                    *unconfirmed,
                 );
                 return CommandStatus::NoReply;
             }
@@ -369,6 +378,7 @@ impl ReferenceModel {
         is_affected: impl Fn(SessionId) -> bool,
         is_undelivered: impl Fn(u64, JobId) -> bool,
         orphan_until: Timestamp,
+        unconfirmed: Option<UnconfirmedJobs>,
     ) {
         let mut reservations: Vec<(u64, JobId)> = self
             .jobs
@@ -382,7 +392,17 @@ impl ReferenceModel {
             .collect();
         reservations.sort_unstable();
         for (sequence, id) in reservations {
-            if !is_undelivered(sequence, id) && self.orphan(id, orphan_until) {
+            let until = match unconfirmed {
+                Some(jobs)
+                    if self.feature_level >= 9
+                        && sequence >= jobs.from_sequence
+                        && !self.job_mut(id).unwrap().is_taken_over =>
+                {
+                    orphan_until.min(self.now.after_ms(jobs.keep_ms))
+                }
+                _ => orphan_until,
+            };
+            if !is_undelivered(sequence, id) && self.orphan(id, until) {
                 continue;
             }
             let job = self.job_mut(id).unwrap();

@@ -1,6 +1,6 @@
 //! The reference model's implementation of leader commands.
 
-use trellis_queue::{Event, LeaderCommand, Setting};
+use trellis_queue::{Event, LeaderCommand, Setting, UnconfirmedJobs};
 use trellis_types::{IncarnationId, Timestamp};
 
 use super::{Node, ReferenceModel, State};
@@ -41,16 +41,20 @@ impl ReferenceModel {
                 self.dispatch();
             }
             LeaderCommand::ExpireIncarnation(incarnation) => self.end_incarnation(*incarnation),
-            LeaderCommand::OrphanReservations { incarnation, until } => {
-                self.end_incarnation_with_grace(*incarnation, *until)
-            }
+            LeaderCommand::OrphanReservations {
+                incarnation,
+                until,
+                unconfirmed,
+            } => self.end_incarnation_with_grace(*incarnation, *until, *unconfirmed),
             LeaderCommand::RevokeReservations { incarnation, after } => {
                 let mut revoked: Vec<_> = self
                     .jobs
                     .iter()
                     .filter_map(|job| match job.state {
                         State::Reserved(holder, _, sequence, since)
-                            if holder.incarnation == *incarnation && since > *after =>
+                            if holder.incarnation == *incarnation
+                                && since > *after
+                                && !job.is_taken_over =>
                         {
                             Some((sequence, holder, job.id))
                         }
@@ -66,9 +70,10 @@ impl ReferenceModel {
                     self.dispatch();
                 }
             }
-            // A tick needs no action, and the model does not support sharding, managed queues, lags
-            // or skipped IDs.
+            // `apply` has handled the first two. The model does not support sharding, managed
+            // queues, lags or skipped IDs.
             LeaderCommand::Tick
+            | LeaderCommand::EndOutage
             | LeaderCommand::SetLag { .. }
             | LeaderCommand::RecordFault
             | LeaderCommand::RecordQueueFault(_)
@@ -113,10 +118,15 @@ impl ReferenceModel {
     }
 
     pub(super) fn end_incarnation(&mut self, incarnation: IncarnationId) {
-        self.end_incarnation_with_grace(incarnation, Timestamp(0));
+        self.end_incarnation_with_grace(incarnation, Timestamp(0), None);
     }
 
-    fn end_incarnation_with_grace(&mut self, incarnation: IncarnationId, until: Timestamp) {
+    fn end_incarnation_with_grace(
+        &mut self,
+        incarnation: IncarnationId,
+        until: Timestamp,
+        unconfirmed: Option<UnconfirmedJobs>,
+    ) {
         let Some(record) = self
             .nodes
             .iter_mut()
@@ -133,6 +143,7 @@ impl ReferenceModel {
             |holder| holder.incarnation == incarnation,
             |_, _| false,
             until,
+            unconfirmed,
         );
         for tube in self.tubes.clone() {
             if tube.references.contains(&incarnation) {

@@ -18,12 +18,27 @@ impl ReferenceModel {
     /// it did.
     pub(super) fn orphan(&mut self, id: JobId, until: Timestamp) -> bool {
         let is_orphaned = self.feature_level >= 4 && until > self.now;
-        if let (true, State::Reserved(holder, deadline, ..)) =
-            (is_orphaned, &mut self.job_mut(id).unwrap().state)
-        {
+        let job = self.job_mut(id).unwrap();
+        if let (true, State::Reserved(holder, deadline, ..)) = (is_orphaned, &mut job.state) {
+            job.has_grace &= until >= *deadline;
             (*holder, *deadline) = (SessionId::ORPHAN, until.min(*deadline));
         }
         is_orphaned
+    }
+
+    /// Gives a reservation one more period if it has ended during an outage, and returns whether it
+    /// did.
+    pub(super) fn extend_after_outage(&mut self, id: JobId) -> bool {
+        let outage_end = self.outage_end;
+        let job = self.job_mut(id).unwrap();
+        match &mut job.state {
+            State::Reserved(_, deadline, ..) if job.has_grace && *deadline <= outage_end => {
+                *deadline = outage_end.after_ms(u64::from(job.ttr.0.min(60)) * 1_000);
+                job.has_grace = false;
+                true
+            }
+            _ => false,
+        }
     }
 
     pub(super) fn keep_pause(&mut self, name: &TubeName) {
@@ -50,10 +65,12 @@ impl ReferenceModel {
                     job: id,
                 });
             }
-            let state = &mut self.job_mut(id).unwrap().state;
-            match (command, state) {
+            let has_flag = self.feature_level >= 9;
+            let job = self.job_mut(id).unwrap();
+            job.is_taken_over = has_flag;
+            match (command, &mut job.state) {
                 (Command::ReserveJob { .. }, state) => *state = State::Ready,
-                (Command::Touch { .. }, State::Reserved(holder, _, _, since)) => {
+                (Command::Touch { .. }, State::Reserved(holder, _, _, since)) if !has_flag => {
                     (*holder, *since) = (session, Timestamp(0))
                 }
                 (_, State::Reserved(holder, ..)) => *holder = session,

@@ -393,6 +393,7 @@ impl From<&BulkCommand> for pb::BulkCommand {
                 }),
                 BulkOperation::Retry => Proto::Retry(Retry {}),
                 BulkOperation::Redrive => Proto::Redrive(Redrive {}),
+                BulkOperation::Release => Proto::Release(pb::bulk_command::Release {}),
                 BulkOperation::Move(target) => Proto::Move(Move {
                     tube: tube_name::encode(target),
                 }),
@@ -423,6 +424,7 @@ pub(in super::super) fn decode_bulk_command(bulk: pb::BulkCommand) -> Option<Bul
             },
             Proto::Retry(_) => BulkOperation::Retry,
             Proto::Redrive(_) => BulkOperation::Redrive,
+            Proto::Release(_) => BulkOperation::Release,
             Proto::Move(target) => BulkOperation::Move(tube_name::decode(&target.tube)?),
         },
     })

@@ -208,6 +208,7 @@ fn commands() -> Vec<Command> {
             },
         ),
         bulk(Some(Phase::Dead), BulkOperation::Retry),
+        bulk(None, BulkOperation::Release),
         bulk(Some(Phase::InFlight), BulkOperation::Redrive),
         bulk(Some(Phase::Delayed), BulkOperation::Move(name("other"))),
         Command::ReplaceDocument(Box::new(ReplaceDocument {

@@ -145,15 +145,19 @@ fn no_other_status_hides_a_loss() {
 }
 
 #[test]
-fn a_queue_is_stalled_only_beyond_its_timeout() {
+fn a_queue_is_stalled_only_by_deliveries_without_a_timeout() {
     let mut stuck = empty_queue();
     (stuck.queue.ready, stuck.queue.in_flight) = (19, 1);
     (stuck.queue.oldest, stuck.last_reserved, stuck.last_progress) =
         (Some(ago(35)), ago(35), ago(35));
+    assert_eq!(status_of(&stuck).code, QueueCondition::Active);
+
+    let mut observed = Observations::default();
+    observed.workers.running.without_timeout = 1;
     let changed = |change: fn(&mut QueueActivity)| {
         let mut activity = stuck.clone();
         change(&mut activity);
-        let status = status_of(&activity);
+        let status = status_with(&activity, &observed);
         assert_ne!(status.detail, "Jobs are being delivered.");
         status.code
     };

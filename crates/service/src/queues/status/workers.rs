@@ -1,7 +1,7 @@
 //! Explains why no worker takes a queue's ready messages.
 
 use trellis_api::status::{QueueCondition, QueueStatus};
-use trellis_node::{TubeWorkers, WORKER_GAP, WorkerCensus};
+use trellis_node::{RunningJobs, TubeWorkers, WORKER_GAP, WorkerCensus};
 use trellis_queue::managed::QueueActivity;
 use trellis_types::{Timestamp, TubeName};
 
@@ -12,6 +12,7 @@ use crate::visibility::Visibility;
 #[derive(Default)]
 pub(super) struct Workers {
     pub(super) found: TubeWorkers,
+    pub(super) running: RunningJobs,
     is_complete: bool,
     /// See [`WorkerCensus::first_round`].
     first_round: Option<(u64, TubeName)>,
@@ -28,6 +29,7 @@ impl Workers {
     ) -> Self {
         Self {
             found: census.tubes.get(queue).cloned().unwrap_or_default(),
+            running: census.running.get(queue).copied().unwrap_or_default(),
             is_complete: census.is_complete,
             first_round: census.first_round.clone(),
             has_shards,
@@ -57,8 +59,9 @@ impl Workers {
         let gap_s = WORKER_GAP.as_secs();
         let was_active = activity.last_reserved != Timestamp(0)
             && now.seconds_since(activity.last_reserved) < gap_s;
+        let has_connected_holder = queue.in_flight > self.running.orphaned;
         let is_served =
-            queue.waiting > 0 || queue.in_flight > 0 || self.found.is_asked || was_active;
+            queue.waiting > 0 || has_connected_holder || self.found.is_asked || was_active;
         if queue.ready == 0 || is_served {
             return None;
         }

@@ -105,6 +105,14 @@ pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
             .iter()
             .map(|(queue, count)| ([("queue", queue.as_str())], *count)),
     );
+    metrics.gauge_family(
+        "queue_running_age_seconds",
+        "Time for which the oldest running job of a queue or plain tube has run; omitted if none is running",
+        health
+            .running_age_by_queue
+            .iter()
+            .map(|(queue, age_s)| ([("queue", queue.as_str())], *age_s)),
+    );
     let statuses: Vec<_> = health
         .conditions
         .iter()

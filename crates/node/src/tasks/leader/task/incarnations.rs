@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use trellis_consensus::time;
-use trellis_queue::LeaderCommand;
+use trellis_queue::{LeaderCommand, Machine, UnconfirmedJobs};
 use trellis_types::IncarnationId;
 
 use super::{LeaderTask, ProposalKind};
@@ -52,6 +52,7 @@ impl LeaderTask {
                 | LeaderCommand::RevokeReservations { .. }
                 | LeaderCommand::SetLag { .. }
                 | LeaderCommand::Tick
+                | LeaderCommand::EndOutage
                 | LeaderCommand::Set(_)
                 | LeaderCommand::JoinGroups(_)
                 | LeaderCommand::SetRouting(_)
@@ -96,10 +97,18 @@ impl LeaderTask {
     ) {
         let age = self.liveness.age(incarnation, time::now());
         let settings = &self.context.settings;
-        let keep_ms = settings.orphan_ms(&self.consensus.membership(), age.unwrap_or_default());
-        if keep_ms > 0 {
-            let until = self.next_timestamp().after_ms(keep_ms);
-            commands.push(LeaderCommand::OrphanReservations { incarnation, until });
+        let level = self.consensus.with_machine(Machine::feature_level);
+        let periods =
+            settings.orphan_periods(&self.consensus.membership(), level, age.unwrap_or_default());
+        if periods.interrupted_ms > 0 {
+            commands.push(LeaderCommand::OrphanReservations {
+                incarnation,
+                until: self.next_timestamp().after_ms(periods.interrupted_ms),
+                unconfirmed: Some(UnconfirmedJobs {
+                    from_sequence: self.confirmed.first_unconfirmed(incarnation),
+                    keep_ms: periods.doubtful_ms,
+                }),
+            });
         }
     }
 

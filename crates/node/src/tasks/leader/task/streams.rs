@@ -64,9 +64,11 @@ impl LeaderTask {
                 stream,
                 number,
                 applied,
+                next_sequence,
                 incidents,
             } => {
                 if let Some(stream) = self.streams.get_mut(&stream) {
+                    self.confirmed.on_pong(stream.incarnation, next_sequence);
                     while let Some(sent) =
                         stream.unanswered.pop_front_if(|sent| sent.number <= number)
                     {

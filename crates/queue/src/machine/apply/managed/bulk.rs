@@ -1,4 +1,4 @@
-//! Bulk commands, which delete, retry, redrive or move many messages in one step (ADR 0016).
+//! Bulk commands, which delete, retry, redrive, move or release many messages in one step (ADR 0016).
 //!
 //! The caller selects messages with a read, and sends their IDs together with a cutoff. Because
 //! they can change in between, the state machine checks each one again. A retry, redrive or move
@@ -43,7 +43,10 @@ impl Machine {
         };
         let mut jobs = command.jobs.clone();
         if self.has(Feature::AtomicBulkActions)
-            && !matches!(command.action, BulkOperation::Delete { .. })
+            && !matches!(
+                command.action,
+                BulkOperation::Delete { .. } | BulkOperation::Release
+            )
         {
             jobs.retain(|id| {
                 self.is_selected(*id, tube, command) && !self.reservations.contains_key(id)
@@ -105,7 +108,9 @@ impl Machine {
             let target = match action {
                 BulkOperation::Retry if job.tube == queue => None,
                 BulkOperation::Retry | BulkOperation::Redrive => self.redrive_target(job.id),
-                BulkOperation::Move(_) | BulkOperation::Delete { .. } => target,
+                BulkOperation::Move(_) | BulkOperation::Delete { .. } | BulkOperation::Release => {
+                    target
+                }
             };
             if let Some(target) = target.filter(|target| *target != job.tube) {
                 let (messages, bytes) = added.entry(target).or_default();
@@ -165,6 +170,14 @@ impl Machine {
             BulkOperation::Delete { .. } => {
                 self.remove_message(id, RemovalReason::Deleted);
                 true
+            }
+            BulkOperation::Release => {
+                let is_own = self.jobs.get(id).is_some_and(|job| job.tube == queue);
+                let may_release = self.has(Feature::LongOrphans) && is_own && self.is_orphaned(id);
+                if may_release {
+                    self.release_orphan(id, out);
+                }
+                may_release
             }
             _ if is_in_flight => false,
             BulkOperation::Retry => {

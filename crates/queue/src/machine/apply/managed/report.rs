@@ -33,8 +33,8 @@ impl Machine {
             return;
         };
         let started = match (reservation.reserved_at, self.reservation_length(id)) {
-            // A reservation that another session has claimed with `touch` has no start time. Use
-            // the time of the latest `touch` instead.
+            // A reservation that another session has claimed with `touch` below level 9 has no
+            // start time. Use the time of the latest `touch` instead.
             (Timestamp(0), Some(length)) if self.has(Feature::OrphanedReservations) => {
                 reservation.deadline.before_ms(length.as_ms())
             }
