@@ -472,12 +472,13 @@ fn start_workload(
         }),
         ..Header::for_processes("chaos", seed, &settings.profile, requirements)
     };
-    Ok(Recording::start_managed(
-        history,
-        header,
-        cluster.addresses(),
-        cluster.api_config(),
-    )?)
+    let node_lease = Duration::from_millis(header.bounds.lease_ms);
+    let mut recording =
+        Recording::start_managed(history, header, cluster.addresses(), cluster.api_config())?;
+    if profile.clients > 0 {
+        recording.start_long_jobs(node_lease);
+    }
+    Ok(recording)
 }
 
 /// Sets the result's verdict and reasons from the checker's verdict, the runner's own failures and

@@ -30,6 +30,7 @@ pub enum Invariant {
     I24,
     I25,
     I26,
+    I27,
     G4,
     G5,
     G7,
@@ -71,7 +72,7 @@ impl Invariant {
     pub const CLOCKS: [Self; 1] = [Self::I25];
 
     /// The invariants that are checked in every history.
-    pub const CORE: [Self; 18] = [
+    pub const CORE: [Self; 19] = [
         Self::I1,
         Self::I2,
         Self::I3,
@@ -90,6 +91,7 @@ impl Invariant {
         Self::I21,
         Self::I24,
         Self::I26,
+        Self::I27,
     ];
 
     /// States the invariant in one sentence.
@@ -127,6 +129,9 @@ impl Invariant {
             Self::G9 => "a failed group delays only the operations that involve it",
             Self::I26 => {
                 "without a fault, no request gets an internal error and every reserve ends at its timeout"
+            }
+            Self::I27 => {
+                "no second worker gets a job while the first is healthy and within its TTR"
             }
             Self::M1 => {
                 "every acknowledged message is done, waiting, dead, or removed on purpose and counted"

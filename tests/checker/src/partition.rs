@@ -270,9 +270,8 @@ fn lost_until(run: &Run, op: &Operation, tube: &TubeName, ttr_max: Nanos) -> Opt
             .saturating_add(run.node_lease()),
         Some(_) => run.lost_attempt_until(op, tube)?,
     };
-    let stalls = run.stalls_of(run.groups.owners(tube));
-    let expired_by = stalls.postpone(reserved_by.saturating_add(ttr_max));
-    Some(expired_by.saturating_add(run.late()))
+    let due = op.invoked_at..reserved_by.saturating_add(ttr_max);
+    Some(run.latest_reservation_end(run.groups.owners(tube), due, ttr_max))
 }
 
 /// Returns the job that a `RESERVED` or `FOUND` reply contains.

@@ -9,7 +9,7 @@
 //! cluster is thus not stalled, and neither is one that still serves some clients. Reads prove
 //! nothing, because a leader may serve them before its log advances again.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, ops::Range};
 
 use trellis_types::GroupId;
 
@@ -91,6 +91,16 @@ impl LogStalls {
             .get(next)
             .map_or(Nanos::MAX, |(_, replied_at)| *replied_at);
         due.saturating_add(self.waited_before(until) - self.waited_before(due))
+    }
+
+    /// Returns the intervals of at least `length` in which no write was both sent and acknowledged.
+    pub(crate) fn gaps(&self, length: Nanos) -> impl Iterator<Item = Range<Nanos>> {
+        let starts = [0]
+            .into_iter()
+            .chain(self.commits.iter().map(|(from, _)| *from));
+        let ends = self.commits.iter().map(|(_, to)| *to).chain([Nanos::MAX]);
+        let gaps = starts.zip(ends).map(|(from, to)| from..to);
+        gaps.filter(move |gap| gap.end.saturating_sub(gap.start) >= length)
     }
 
     /// Returns the total time before `time` during which some client was waiting.

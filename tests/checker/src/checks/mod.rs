@@ -8,6 +8,7 @@ mod exemptions;
 mod groups;
 mod ids;
 mod linearizability;
+mod long_jobs;
 mod managed;
 mod nodes;
 mod order;
@@ -133,6 +134,7 @@ fn check_conditions(
     findings.extend(ids::check(run, coverage));
     findings.extend(replies::check(run, partition, coverage));
     findings.extend(order::check(run, partition, failed_tubes, coverage));
+    findings.extend(long_jobs::check(run, partition, coverage));
     findings.extend(proxy::check(run, coverage));
     findings.extend(availability::check(run, coverage));
     findings.extend(progress::check(run, coverage));

@@ -1,6 +1,8 @@
 //! The model of one job: its states, its counters, and the changes that timers and unseen reserves
 //! can cause.
 
+use std::ops::Range;
+
 use trellis_types::{GroupId, JobId};
 
 use super::{Rule, Rules};
@@ -144,9 +146,9 @@ impl<'a> ModelContext<'a> {
         self.run.end_of(session, &self.groups)
     }
 
-    /// Returns the earliest and the latest expiry of a timer that was started within `window` and
-    /// runs for `duration`.
-    fn expiry_bounds(&self, window: TimeWindow, duration: Nanos) -> (Nanos, Nanos) {
+    /// Returns the earliest expiry and the latest deadline of a timer that was started within
+    /// `window` and runs for `duration`.
+    fn due(&self, window: TimeWindow, duration: Nanos) -> Range<Nanos> {
         let (from, to) = if self.exact {
             (window.from, window.to)
         } else {
@@ -155,7 +157,17 @@ impl<'a> ModelContext<'a> {
         let from = from
             .saturating_add(duration)
             .saturating_sub(self.run.early());
-        (from, self.latest_expiry(to.saturating_add(duration)))
+        from..to.saturating_add(duration)
+    }
+
+    /// Returns a reservation that was started or extended within `window`.
+    fn reservation(&self, holder: u64, window: TimeWindow, ttr: Nanos) -> Phase {
+        let due = self.due(window, ttr);
+        Phase::Reserved {
+            holder,
+            from: due.start,
+            until: self.run.latest_reservation_end(&self.groups, due, ttr),
+        }
     }
 
     /// Returns the time by which a timer with this deadline has certainly fired.
@@ -198,8 +210,11 @@ impl Job {
         self.phase = if delay == 0 {
             Phase::Ready
         } else {
-            let (from, until) = context.expiry_bounds(window, Nanos::from(delay) * SECOND);
-            Phase::Delayed { from, until }
+            let due = context.due(window, Nanos::from(delay) * SECOND);
+            Phase::Delayed {
+                from: due.start,
+                until: context.latest_expiry(due.end),
+            }
         };
     }
 
@@ -377,12 +392,7 @@ impl Job {
         window: TimeWindow,
         context: &ModelContext<'_>,
     ) {
-        let (from, until) = context.expiry_bounds(window, params.ttr);
-        self.phase = Phase::Reserved {
-            holder,
-            from,
-            until,
-        };
+        self.phase = context.reservation(holder, window, params.ttr);
         // An unseen reservation raises only the maximum, because the cluster may revoke it without
         // counting it (design 7.9).
         let is_counted = !is_placeholder(holder);
@@ -490,12 +500,7 @@ impl Job {
         window: TimeWindow,
         context: &ModelContext<'_>,
     ) {
-        let (from, until) = context.expiry_bounds(window, params.ttr);
-        self.phase = Phase::Reserved {
-            holder,
-            from,
-            until,
-        };
+        self.phase = context.reservation(holder, window, params.ttr);
     }
 
     /// Returns the job in the form that is hashed. The tube hashes the relative order of buried

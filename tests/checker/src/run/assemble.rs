@@ -62,6 +62,7 @@ impl Run {
             clock_events: Vec::new(),
             groups,
             stalls: BTreeMap::new(),
+            possible_outages: Vec::new(),
         };
         let mut pending: HashMap<u64, Option<usize>> = HashMap::new();
         let mut active_faults: BTreeMap<(u32, Vec<String>), Nanos> = BTreeMap::new();
@@ -213,6 +214,7 @@ impl Run {
             (*group, stalls)
         });
         run.stalls = groups.collect();
+        run.possible_outages = run.find_possible_outages();
         Ok(run)
     }
 

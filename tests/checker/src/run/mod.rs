@@ -3,11 +3,15 @@
 mod assemble;
 mod exposure;
 mod fault;
+mod outages;
 mod periods;
 mod planned;
 mod sessions;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    ops::Range,
+};
 
 use trellis_types::{GroupId, TubeName};
 
@@ -59,6 +63,8 @@ pub struct Run {
     pub(crate) clock_events: Vec<(Nanos, ClockEvent)>,
     pub(crate) groups: GroupMap,
     stalls: BTreeMap<GroupId, LogStalls>,
+    /// The intervals in which a group may have had an outage that extends reservations.
+    possible_outages: Vec<(GroupId, Range<Nanos>)>,
 }
 
 /// A node's status at one time. See [`Record::Sample`](crate::history::Record::Sample).

@@ -145,6 +145,28 @@ impl Run {
         exposures.any(|exposure| exposure.overlaps(from, to))
     }
 
+    /// Whether a node may have seen this connection break in this period, although the client did
+    /// not close it: its network was cut, or a balancer has disconnected from an unready node.
+    pub(crate) fn may_have_broken(&self, session: u64, from: Nanos, to: Nanos) -> bool {
+        let connection = &self.connections[&session];
+        self.exposures_of(connection).any(|exposure| {
+            (exposure.effect == Effect::Disconnection || connection.node == BALANCER)
+                && exposure.overlaps(from, to)
+        })
+    }
+
+    /// Whether the reserve got its job during a failure or in the last moment before it, so that its
+    /// node may not have confirmed the reservation (ADR 0021).
+    pub(crate) fn may_be_unconfirmed(&self, op: &Operation) -> bool {
+        let mut exposures = self.exposures_of(&self.connections[&op.connection]);
+        exposures.any(|exposure| {
+            let began_at = exposure.began_at.min(exposure.from);
+            (exposure.effect.suspends() || exposure.effect == Effect::GroupPartition)
+                && began_at <= op.completed_at.saturating_add(LAST_CONTACT_AGE_MAX)
+                && op.invoked_at <= exposure.ended_at
+        })
+    }
+
     /// Returns the first time from `time` on at which the session is not exposed.
     pub(crate) fn exposed_until(&self, session: u64, time: Nanos) -> Nanos {
         let exposures = self.exposures_of(&self.connections[&session]);

@@ -123,12 +123,22 @@ impl Profile {
         [Self::paced_tube(), second]
     }
 
-    /// Returns every tube that the workload uses, including those reserved for probes and for the
-    /// clients that write at a fixed rate.
+    /// Returns the tubes of the jobs that outlast the node lease. In a cluster with two groups, each
+    /// group owns one of them.
+    pub fn long_job_tubes() -> [TubeName; 2] {
+        [b"long-0", b"long-1"]
+            .map(|name| TubeName::parse(name).unwrap_or_else(|_| TubeName::default_tube()))
+    }
+
+    /// Returns every tube that the workload uses, including those reserved for probes, for long
+    /// jobs, and for the clients that write at a fixed rate.
     pub fn all_tubes(&self) -> Vec<TubeName> {
         let numbered = (0..self.tubes.max(1)).map(|n| self.tube(n));
         let probe_tubes = self.probe_tubes.iter().flat_map(ProbeTubes::tubes);
         let others = probe_tubes.cloned().chain(Self::pinned_tubes());
-        numbered.chain(others).collect()
+        numbered
+            .chain(others)
+            .chain(Self::long_job_tubes())
+            .collect()
     }
 }

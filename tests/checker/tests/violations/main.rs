@@ -7,6 +7,7 @@ mod conditions;
 mod fixture;
 mod groups;
 mod jobs;
+mod long_jobs;
 mod managed;
 mod progress;
 mod revocations;

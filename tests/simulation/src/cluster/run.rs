@@ -20,12 +20,12 @@ use trellis_checker::{
 };
 use trellis_node::NodeSettings;
 use trellis_testkit::recording::{
-    self,
+    self, Environment as _,
     managed::{COMPLETION_TIMEOUT, Load},
 };
 
 use super::{
-    clients::{client_context, node_names},
+    clients::{ClientContext, client_context, node_names},
     clocks, damage, deposed_leader, duplication,
     lasting::LastingFault,
     logging,
@@ -274,6 +274,7 @@ fn run_phases(
     for node in 0..clients.nodes.len() {
         world.spawn_client(recording::keep_tubes_alive(clients.clone(), node));
     }
+    world.spawn_client(run_long_jobs(clients.clone(), world.node_lease));
     let scenarios = world.spawn_client(load.clone().run(clients.clone()));
     duplication::set_duplication_rate(
         config.seed,
@@ -342,6 +343,15 @@ fn run_phases(
         return abort_run(world, "no node has refused the stranger");
     }
     record_final_states(world)
+}
+
+/// Runs the workers of long jobs once the upgrade is finished. Earlier levels keep a reservation only
+/// for the node lease.
+async fn run_long_jobs(clients: Arc<ClientContext>, node_lease: Duration) {
+    while !clients.environment.is_at_highest_level() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    recording::run_long_jobs(clients, node_lease).await;
 }
 
 /// Injects the long-lasting fault that the seed selects, if any, and then random faults. Repairs

@@ -70,11 +70,12 @@ fn hosts_of(shard: usize) -> Range<usize> {
     shard * SHARD_NODES..(shard + 1) * SHARD_NODES
 }
 
-/// The two shards own the workload's tubes alternately, and one pinned tube each.
+/// The two shards own the workload's tubes alternately. Each has one pinned tube, and one of long
+/// jobs.
 fn tubes_of(profile: &Profile, shard: usize) -> Vec<TubeName> {
     let numbered = (0..profile.tubes).map(|number| profile.tube(number));
     let mut tubes: Vec<_> = numbered.skip(shard).step_by(2).collect();
-    tubes.push(timed_tube(shard));
+    tubes.extend([timed_tube(shard), Profile::long_job_tubes()[shard].clone()]);
     tubes
 }
 

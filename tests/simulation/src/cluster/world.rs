@@ -61,7 +61,7 @@ pub(super) struct World {
     client_runtime: Runtime,
     client_clock_start: Instant,
     last_node_number: u64,
-    node_lease: Duration,
+    pub(super) node_lease: Duration,
 }
 
 /// An injected fault that excuses one kind of stop.

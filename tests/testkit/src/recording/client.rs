@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The pause between connection attempts.
-const RETRY_DELAY: Duration = Duration::from_millis(30);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(30);
 
 /// A client that records its connections, requests and replies in the history. After a failure it
 /// moves to the next node.

@@ -18,6 +18,7 @@ mod convert;
 mod drain;
 mod environment;
 mod final_state;
+mod long_jobs;
 pub mod managed;
 mod no_reply;
 mod paced;
@@ -31,6 +32,7 @@ pub use client::{keep_tubes_alive, request_once, run_client};
 pub use drain::drain;
 pub use environment::{ConnectFuture, Environment, RunContext};
 pub use final_state::final_state;
+pub use long_jobs::run_long_jobs;
 pub use paced::{PACED_BODY_BYTES, PACED_PUTS_PER_SECOND, run_paced_writers};
 pub use pinned::{PINNED_BYTES_PER_SECOND, run_pinned_writer};
 pub use real_environment::{ApiConfig, NodeAddress};
@@ -128,6 +130,12 @@ impl Recording {
     pub fn start_paced_writers(&mut self, count: u32, duration: Duration) {
         let writers = run_paced_writers(self.shared.clone(), count, duration);
         self.clients.spawn_on(writers, self.runtime.handle());
+    }
+
+    /// Adds the workers of long jobs. See [`run_long_jobs`].
+    pub fn start_long_jobs(&mut self, node_lease: Duration) {
+        let workers = run_long_jobs(self.shared.clone(), node_lease);
+        self.clients.spawn_on(workers, self.runtime.handle());
     }
 
     /// Adds a writer on `node`. See [`run_pinned_writer`].
