@@ -269,3 +269,19 @@ fn check_send_and_worker(release: Release) {
     shell.run("queues send q", "1\n").expect_exit(0, "msg_1");
     assert_eq!(run_worker(&shell, 1), b"1\n|");
 }
+
+#[test]
+fn body_bytes_max_raises_the_limit_of_a_send() {
+    const LIMIT: usize = 3_000_000;
+    let shell = Shell::with_setting("TRELLIS_BODY_BYTES_MAX", &LIMIT.to_string());
+    shell.ok("queues create q");
+    let mut body = vec![0xff; LIMIT];
+    shell
+        .run("queues send q --raw", &body)
+        .expect_exit(0, "msg_");
+    body.push(b'|');
+    shell
+        .run("queues send q --raw", &body)
+        .expect_exit(1, "the limit is 3000000");
+    assert!(run_worker(&shell, 1) == body);
+}

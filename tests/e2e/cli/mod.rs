@@ -117,6 +117,14 @@ impl Shell {
         }
     }
 
+    fn with_setting(name: &str, value: &str) -> Self {
+        let builder = Cluster::builder().settings(&[(name, value)]);
+        Self {
+            cluster: builder.start().expect("a cluster"),
+            directory: temporary_dir().expect("a directory"),
+        }
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }

@@ -1,5 +1,9 @@
 //! Commands that meet jobs which a worker holds.
 
+use trellis_testkit::{Client, admin, wait_until};
+use trellis_types::TubeName;
+use trellis_wire::beanstalk::Request;
+
 use super::Shell;
 
 /// Returns a shell whose queue `mail` has `msg_1` in flight and `msg_2` ready.
@@ -72,4 +76,55 @@ fn a_flag_includes_running_jobs() {
         assert_eq!(shell.ok(line).out, format!("deleted: {deleted}\n"));
         assert_eq!(ready_and_in_flight(&shell), [Some(ready), Some(0)]);
     }
+}
+
+/// Returns a connected worker that has reserved a new job of `mail`.
+fn busy_worker(shell: &Shell) -> Client {
+    let tube = TubeName::parse(b"mail").expect("a name");
+    let mut worker = Client::for_tube(shell.cluster.address(0), &tube).expect("a connection");
+    worker.put("long", 0).expect("a job");
+    worker.reserve(10).expect("a reply").expect("the job");
+    worker
+}
+
+#[test]
+fn jobs_without_a_connected_worker_are_shown_and_can_be_released() {
+    let shell = Shell::with_setting("TRELLIS_KEEP_RESERVATIONS", "always");
+    shell.ok("queues create mail --max-retries 0");
+    let [first, second, _connected, mut polite] = [(); 4].map(|()| busy_worker(&shell));
+    drop((first, second));
+    assert!(polite.request(&Request::Quit).is_err());
+    wait_until(
+        "the status to name two jobs, and the fourth to return",
+        || {
+            let queue = shell.get("mail");
+            let detail = queue["status"]["detail"].as_str().unwrap_or_default();
+            let is_shown =
+                detail.contains("2 jobs have no connected worker") && queue["ready"] == 1;
+            is_shown.then_some(()).ok_or(queue)
+        },
+    );
+    shell.prints("queues workers mail", "disconnected, returns in");
+
+    shell
+        .run("queues release mail msg_1 msg_3", "")
+        .expect_exit(1, "released: 1 message; 1 skipped")
+        .expect_exit(1, "msg_3: not in flight, or its worker is connected");
+    shell.prints("queues release mail --dry-run", "release 1 message");
+    shell.prints("queues release mail --yes", "released: 1 message");
+    assert_eq!(ready_and_in_flight(&shell), [Some(3), Some(1)]);
+    assert_eq!(shell.get("mail/stats")["totals"]["failed"], 0);
+}
+
+#[test]
+fn a_gauge_gives_the_age_of_the_oldest_running_job() {
+    let shell = with_running_job();
+    wait_until("an age of a second", || {
+        let metrics = admin::get(shell.cluster.admin_address(0), "/metrics").expect("metrics");
+        let mut lines = metrics.lines();
+        let line = lines.find(|line| line.starts_with("trellis_queue_running_age_seconds{"));
+        line.filter(|line| line.contains(r#"queue="mail""#) && !line.ends_with(" 0"))
+            .map(drop)
+            .ok_or(line.map(str::to_owned))
+    });
 }

@@ -26,7 +26,7 @@ fn tube(name: &str) -> TubeName {
 
 /// Assigns the tubes that match `pattern` to `groups`, a comma-separated list. An empty list
 /// removes the rule.
-fn place(cluster: &Cluster, node: u16, pattern: &str, groups: &str) -> HttpResponse {
+pub(super) fn place(cluster: &Cluster, node: u16, pattern: &str, groups: &str) -> HttpResponse {
     try_place(cluster, node, pattern, groups).expect("a response")
 }
 

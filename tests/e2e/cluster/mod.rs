@@ -11,6 +11,7 @@ mod duplicates;
 mod failover;
 mod frameworks;
 mod groups;
+mod long_jobs;
 mod metrics;
 mod protocol;
 mod proxy_protocol;

@@ -134,25 +134,6 @@ fn a_change_of_leader_suspends_no_node() {
 }
 
 #[test]
-fn keep_reservations_ttr_outlasts_the_node_lease() {
-    let mut nodes = start_with(&["--set=keep_reservations=ttr", "--set=node_lease_ms=3000"]);
-    let leader = nodes.leader();
-    let (_worker, job) = busy_worker(&nodes, (leader + 1) % 3);
-    nodes.kill((leader + 1) % 3);
-    wait_until("the node lease to expire", || {
-        let mut logs = (0..3).map(|node| nodes.log(node));
-        logs.any(|log| log.contains("longer than node_lease_ms"))
-            .then_some(())
-            .ok_or("not yet")
-    });
-    let mut retry = connect(nodes.address(leader));
-    assert_eq!(retry.reserve(1).expect("a reply"), None);
-    retry
-        .expect_reply(&Request::Touch(job), &Reply::Touched)
-        .expect("a takeover");
-}
-
-#[test]
 fn sigterm_waits_for_running_jobs_and_a_second_signal_leaves_them_reserved() {
     let mut nodes = Nodes::start(3);
     let ((mut first, finished), (_second, kept)) = (busy_worker(&nodes, 0), busy_worker(&nodes, 0));
@@ -220,11 +201,7 @@ fn a_removal_waits_for_running_jobs() {
 
 /// Removes a follower after `disturb`, and asserts that its worker can still finish its job.
 fn assert_job_outlasts_removal(disturb: impl FnOnce(&Nodes, usize)) {
-    let nodes = start_with(&[
-        "--set=keep_reservations=ttr",
-        "--set=drain_timeout_s=1",
-        "--set=node_lease_ms=60000",
-    ]);
+    let nodes = start_with(&["--set=drain_timeout_s=1", "--set=node_lease_ms=60000"]);
     let leader = nodes.leader();
     let victim = (leader + 1) % 3;
     let (_worker, job) = busy_worker(&nodes, victim);

@@ -12,6 +12,7 @@ from events import ADDRESS, JOB_SECONDS, TUBE, report
 
 HOST, PORT = ADDRESS.rsplit(":", 1)
 WATCHED = [TUBE, *os.environ.get("OTHER_TUBES", "").split()]
+TTR_SECONDS = int(os.environ.get("TTR_SECONDS", "60"))
 BATCH_SIZE = 10
 BATCH_SECONDS = 0.5
 
@@ -89,7 +90,7 @@ def produce() -> None:
         key = f"{os.getpid()}-{number}"
         try:
             client = client or greenstalk.Client((HOST, int(PORT)), use=TUBE)
-            client.put(key)
+            client.put(key, ttr=TTR_SECONDS)
             report("put", key)
         except (OSError, greenstalk.Error) as error:
             if isinstance(error, greenstalk.Error):

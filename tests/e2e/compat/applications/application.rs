@@ -2,6 +2,9 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+/// How long a long job takes. This exceeds the node lease and the drain of a stop together.
+pub(super) const LONG_JOB_TIME: Duration = Duration::from_secs(45);
+
 #[derive(Clone, Copy)]
 pub(super) struct Load {
     /// For each beanstalkd application.
@@ -14,6 +17,8 @@ pub(super) struct Load {
     /// The programs' niceness. If dozens of interpreters start with the nodes' priority on two
     /// cores, the nodes miss their heartbeats and lose their leader.
     pub(super) niceness: u8,
+    /// Whether an application with jobs of [`LONG_JOB_TIME`] runs beside the frameworks.
+    pub(super) has_long_jobs: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +121,7 @@ pub(super) fn frameworks(protocol: Protocol, address: SocketAddr, load: Load) ->
         repeats_commands: false,
         ..application(name, "laravel-worker", "laravel-producer")
     };
-    vec![
+    let mut applications = vec![
         laravel("laravel", "0"),
         laravel("laravel-blocking", "5"),
         Application {
@@ -129,7 +134,30 @@ pub(super) fn frameworks(protocol: Protocol, address: SocketAddr, load: Load) ->
             repeats_commands: false,
             ..application("go-beanstalk", "go-beanstalk-worker", "greenstalk-producer")
         },
-    ]
+    ];
+    if load.has_long_jobs {
+        applications.push(long_jobs(protocol, address, load.workers));
+    }
+    applications
+}
+
+/// Returns `busy` workers that nearly always have a long job with a TTR of ten minutes, and an idle
+/// one that takes a job that returns too early.
+fn long_jobs(protocol: Protocol, address: SocketAddr, busy: usize) -> Application {
+    let mut application = Application {
+        workers: busy + 1,
+        job_time: LONG_JOB_TIME,
+        variables: vec![("TTR_SECONDS", "600".to_owned())],
+        ..Application::new("long-jobs", protocol, address, "greenstalk-worker")
+    };
+    let producer = Producer {
+        program: "greenstalk-producer",
+        tube: application.name.clone(),
+        interval: LONG_JOB_TIME + Duration::from_secs(1),
+        keeps_connection: false,
+    };
+    application.producers = vec![producer; busy];
+    application
 }
 
 /// Returns an idle worker, and a busy one that reserves ahead. Each also watches a second tube,

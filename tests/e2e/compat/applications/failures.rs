@@ -11,15 +11,16 @@ use rustix::process::{Pid, Signal, kill_process};
 use trellis_testkit::{
     network::NamespaceCluster,
     process::{Nodes, ProxyProcess, clean_command, trellis_binary},
-    repository_path, stats, wait_until,
+    repository_path, stats, wait_until, wait_until_within,
 };
 
 use super::{
-    application::{Load, Protocol, frameworks},
+    application::{LONG_JOB_TIME, Load, Protocol, frameworks},
     balancer::Balancer,
     pauses::PauseMeter,
     programs::Programs,
     report::Report,
+    verdict::print_longest_delays,
 };
 use crate::proxy::teams::SharedCluster;
 
@@ -109,6 +110,7 @@ fn finish(programs: &mut Programs, address: SocketAddr, workers: usize, title: &
     let stuck = programs.finish_jobs(address);
     let report = programs.report();
     println!("\n{title}: {stuck} jobs stuck\n{report}");
+    print_longest_delays(programs);
     assert_eq!(stuck, 0, "{}", programs.errors());
     report
 }
@@ -165,7 +167,7 @@ pub(super) fn check_proxy_restarts(load: Load) {
     let restart_twice = |programs: &Programs, proxy: &ProxyProcess| {
         for starts in [2, 3] {
             kill_process(Pid::from_child(&proxy.process.0), Signal::HUP).expect("it runs");
-            wait_until("the proxy to restart", || {
+            wait_until_within(2 * LONG_JOB_TIME, "the proxy to restart", || {
                 (count_starts(proxy) == starts)
                     .then_some(())
                     .ok_or_else(|| proxy.log())

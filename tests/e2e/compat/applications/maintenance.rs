@@ -1,19 +1,19 @@
 //! Runs every kind of client through planned operations, which none of them may notice.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use trellis_testkit::process::Timers;
 
 use super::{
     application::{
-        Application, Load, Protocol, frameworks, http_clients, websocket_workers,
+        Application, LONG_JOB_TIME, Load, Protocol, frameworks, http_clients, websocket_workers,
         workers_of_two_tubes,
     },
     deployment::Deployment,
     isolation::isolated,
     operations::Operation,
     programs::Programs,
-    verdict::{Column, Verdict},
+    verdict::{Column, Verdict, print_longest_delays},
 };
 
 /// A job outlasts the 2 s after which a stopping node closes a quiet connection.
@@ -23,6 +23,7 @@ const LOAD: Load = Load {
     busy_percent: 75,
     uses_current_php: true,
     niceness: 0,
+    has_long_jobs: false,
 };
 
 /// The operations on each shard. The drains move clients to the members that are then removed.
@@ -38,6 +39,8 @@ const OPERATIONS: [Operation; 6] = [
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Clients {
     Mixed,
+    /// The mixed clients, and workers whose jobs outlast the drain of a stop.
+    WithLongJobs,
     /// Other clients prolong a stop, and so hide that it does not wait for HTTP requests.
     HttpAlone,
 }
@@ -58,10 +61,14 @@ pub(super) fn check_all_operations(clients: Clients, target: Target) {
         let mut deployment = Deployment::start(Timers::Production);
         let mut applications = http_clients(deployment.address(Protocol::Http));
         let mut operations = Vec::from(OPERATIONS);
-        if clients == Clients::Mixed {
+        let load = Load {
+            has_long_jobs: clients == Clients::WithLongJobs,
+            ..LOAD
+        };
+        if clients != Clients::HttpAlone {
             applications.extend(websockets(&deployment));
             for protocol in [Protocol::Beanstalk, Protocol::Proxied] {
-                applications.extend(frameworks(protocol, deployment.address(protocol), LOAD));
+                applications.extend(frameworks(protocol, deployment.address(protocol), load));
                 applications.extend(workers_of_two_tubes(protocol, deployment.address(protocol)));
             }
             // This comes first, while the balancer has spread the clients evenly.
@@ -76,7 +83,7 @@ pub(super) fn check_all_operations(clients: Clients, target: Target) {
         }
         let shard = usize::from(target == Target::OwningShard);
         let Verdict { faults, delays } =
-            run(&mut deployment, applications, LOAD, &operations, shard);
+            run(&mut deployment, applications, load, &operations, shard);
         assert!(
             faults.is_empty() && delays.is_empty(),
             "{faults:#?}\n{delays:#?}"
@@ -156,16 +163,22 @@ fn run(
             programs.stop_producers(|application| application.worker == "ahead-worker");
         }
         println!("Starting {operation:?}");
+        let job_wait = if load.has_long_jobs {
+            LONG_JOB_TIME
+        } else {
+            Duration::ZERO
+        };
         columns.push(Column {
             title: format!("{operation:?}"),
             start: Instant::now(),
             stops: operation.perform(deployment, shard, waits_between_nodes),
-            stop_max: operation.stop_max(),
+            stop_max: operation.stop_max(job_wait),
         });
     }
     programs.wait_for_runs(1);
     let end = Instant::now();
     let stuck = programs.finish_jobs(deployment.address(Protocol::Beanstalk));
+    print_longest_delays(&programs);
     let mut verdict = Verdict::of(&programs, &columns, end);
     if stuck > 0 {
         verdict.faults.push(format!("{stuck} jobs are stuck"));

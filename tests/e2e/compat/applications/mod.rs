@@ -32,6 +32,7 @@ mod short {
         busy_percent: 60,
         uses_current_php: false,
         niceness: 0,
+        has_long_jobs: false,
     };
 
     #[test]
@@ -64,6 +65,7 @@ mod full {
         busy_percent: 60,
         uses_current_php: true,
         niceness: 10,
+        has_long_jobs: true,
     };
 
     /// The table of planned operations. Its tests run alone, because they have bounds on time.
@@ -83,6 +85,21 @@ mod full {
         #[test]
         fn mixed_clients_and_the_owning_shard() {
             check_all_operations(Clients::Mixed, Target::OwningShard);
+        }
+
+        #[test]
+        fn long_jobs_and_one_shard() {
+            check_all_operations(Clients::WithLongJobs, Target::OnlyShard);
+        }
+
+        #[test]
+        fn long_jobs_and_their_entry_nodes() {
+            check_all_operations(Clients::WithLongJobs, Target::EntryNodes);
+        }
+
+        #[test]
+        fn long_jobs_and_the_owning_shard() {
+            check_all_operations(Clients::WithLongJobs, Target::OwningShard);
         }
 
         #[test]

@@ -30,6 +30,19 @@ fn puts(lines: &[Line]) -> HashMap<&str, Instant> {
     puts.map(|line| (line.event().1, line.at)).collect()
 }
 
+/// Returns the longest time from the put of a job to its first run.
+pub(super) fn longest_delay(lines: &[Line]) -> Option<Duration> {
+    let mut puts = puts(lines);
+    let runs = lines.iter().filter(|line| line.event().0 == "run");
+    runs.filter_map(|run| {
+        Some(
+            run.at
+                .saturating_duration_since(puts.remove(run.event().1)?),
+        )
+    })
+    .max()
+}
+
 /// Returns how much later than planned each producer finished each put.
 pub(super) fn producer_pauses(application: &Application, lines: &[Line]) -> Vec<Pause> {
     let mut previous = HashMap::new();

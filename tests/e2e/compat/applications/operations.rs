@@ -26,7 +26,7 @@ const PAUSE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// `minReadySeconds` demand. A Laravel worker reconnects up to 9 s after a stop has begun.
 const MIN_READY: Duration = Duration::from_secs(10);
 
-/// The argument of `drain --wait`. It exceeds every bound on a stop.
+/// The argument of `drain --wait`. It outlasts a long job.
 const DRAIN_WAIT: &str = "50";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,18 +50,20 @@ pub(super) enum Operation {
 }
 
 impl Operation {
-    /// Returns how long each of the operation's stops may take.
-    pub(super) fn stop_max(self) -> Duration {
+    /// Returns how long each of the operation's stops may take, if a node may wait for a long job
+    /// for `job_wait`.
+    pub(super) fn stop_max(self, job_wait: Duration) -> Duration {
+        let stop_max = STOP_MAX + job_wait;
         match self {
-            Self::LongDrain => PAUSE_WAIT_MAX + STOP_MAX / 2,
+            Self::LongDrain => (PAUSE_WAIT_MAX + STOP_MAX / 2).max(stop_max),
             // One command removes both members, and waits 5 s in between.
-            Self::ScaleDown => 2 * STOP_MAX + Duration::from_secs(5),
+            Self::ScaleDown => 2 * stop_max + Duration::from_secs(5),
             Self::Restart
             | Self::Drain
             | Self::Upkeep
             | Self::ScaleUp
             | Self::Replace
-            | Self::AddShard => STOP_MAX,
+            | Self::AddShard => stop_max,
         }
     }
 

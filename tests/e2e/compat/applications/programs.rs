@@ -22,12 +22,13 @@ use trellis_testkit::{
 };
 
 use super::{
-    application::{Application, Load},
+    application::{Application, LONG_JOB_TIME, Load},
     report::{Counts, Report},
 };
 
-/// How long the workers may take to finish all jobs after the producers have stopped.
-const FINISH_MAX: Duration = Duration::from_secs(45);
+/// How long the workers may take to finish all jobs after the producers have stopped. A worker that
+/// exits after losing its node leaves a job that waits for its TTR of up to 90 s.
+const FINISH_MAX: Duration = Duration::from_secs(120);
 
 /// A line that a program has printed, or `exit`.
 #[derive(Clone)]
@@ -218,12 +219,14 @@ impl Programs {
         fs::read_to_string(self.directory.path().join("errors")).unwrap_or_default()
     }
 
-    /// Waits until each application that has producers has started `count` more jobs.
+    /// Waits until each application that has producers has started `count` more jobs. Long jobs are
+    /// not waited for.
     pub(super) fn wait_for_runs(&self, count: usize) {
         let targets: Vec<_> = self
             .running
             .iter()
             .filter(|running| !running.producers.is_empty())
+            .filter(|running| running.application.job_time < LONG_JOB_TIME)
             .map(|running| (running, running.output.count_runs() + count))
             .collect();
         for (running, target) in targets {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    observations::{Pause, faults, producer_pauses, worker_pauses},
+    observations::{Pause, faults, longest_delay, producer_pauses, worker_pauses},
     programs::Programs,
 };
 
@@ -112,6 +112,15 @@ impl Verdict {
             }
         }
         println!("{row}");
+    }
+}
+
+pub(super) fn print_longest_delays(programs: &Programs) {
+    println!("\nLongest delay of a job in seconds");
+    for (application, lines) in programs.outputs() {
+        if let Some(delay) = longest_delay(&lines) {
+            println!("{:36}{:13.1}", application.name, delay.as_secs_f64());
+        }
     }
 }
 

@@ -3,12 +3,14 @@
 mod celery;
 mod fates;
 mod laravel;
+mod long_jobs;
 mod node;
 mod supervisor;
 mod symfony;
 
 use trellis_testkit::wait_until;
 
+use self::long_jobs::Recipe;
 use super::{
     download_go_modules, in_namespace,
     page::Page,
@@ -37,13 +39,12 @@ fn python() {
             page.save(shell, "producer.py");
             page.run(shell, "python producer.py");
             page.save(shell, "worker.py");
-            run_worker(
-                shell,
-                &cluster,
-                page,
-                "python worker.py",
-                "python producer.py",
-            );
+            let recipe = Recipe {
+                slow_down: r#"sed -i 's/^    print("sent mail.*/    print("working", flush=True)\n    while not os.path.exists("finish"): __import__("time").sleep(0.1)\n&/' worker.py"#,
+                worker: "python worker.py",
+                producer: "python producer.py",
+            };
+            run_worker(shell, &cluster, page, &recipe);
         },
     );
 }
@@ -59,7 +60,12 @@ fn go() {
         page.save(shell, "main.go");
         shell.run(r#"go vet . && test -z "$(gofmt -l *.go)""#);
         page.run(shell, "go build");
-        run_worker(shell, &cluster, page, "./mailer", "./mailer");
+        let recipe = Recipe {
+            slow_down: r#"sed -i 's/^\tfmt.Println("sent mail.*/fmt.Println("working")\nfor _, err := os.Stat("finish"); err != nil; _, err = os.Stat("finish") { time.Sleep(1e8) }\n&/' main.go && go build -o mailer ."#,
+            worker: "./mailer",
+            producer: "./mailer",
+        };
+        run_worker(shell, &cluster, page, &recipe);
     });
 }
 
@@ -142,14 +148,16 @@ fn link_program(shell: &Shell, name: &str, path: &str) {
     shell.run(&format!("chmod +x {name}"));
 }
 
-/// Runs the page's last example, a worker, through the failure of each node and of one message.
-/// `producer` is a command that takes an address.
-fn run_worker(shell: &Shell, cluster: &Process, mut page: Page, expected: &str, producer: &str) {
+/// Runs the page's last example, a worker, through the failure of each node and of one message, and
+/// with a long job.
+fn run_worker(shell: &Shell, cluster: &Process, mut page: Page, recipe: &Recipe) {
+    let (expected, producer) = (recipe.worker, recipe.producer);
     let worker = run_through_crashes(shell, &mut page, expected, producer);
     page.finish();
     assert_dead_letter(shell, producer, "dead-letters");
     drop(worker);
     assert_environment_is_used(shell, expected, producer);
+    long_jobs::check(shell, recipe);
     let _worker = shell.spawn("last-worker", expected);
     assert_reported_without_first_node(shell, cluster, "emails", producer);
 }

@@ -1,6 +1,6 @@
 //! Follows the Node.js recipe.
 
-use super::{CLUSTER, Page, Shell, in_namespace, run_worker, start_cluster};
+use super::{CLUSTER, Page, Recipe, Shell, in_namespace, run_worker, start_cluster};
 
 const PRODUCER: &str = "node producer.mjs";
 
@@ -18,5 +18,10 @@ fn follow_recipe(shell: &Shell) {
     page.save(shell, "producer.mjs");
     page.run(shell, PRODUCER);
     page.save(shell, "worker.mjs");
-    run_worker(shell, &cluster, page, "node worker.mjs", PRODUCER);
+    let recipe = Recipe {
+        slow_down: r#"sed -i 's/^  console.log("sent mail.*/console.log("working");\nwhile (!(await import("fs")).existsSync("finish")) await new Promise((wake) => setTimeout(wake, 100));\n&/' worker.mjs"#,
+        worker: "node worker.mjs",
+        producer: PRODUCER,
+    };
+    run_worker(shell, &cluster, page, &recipe);
 }
