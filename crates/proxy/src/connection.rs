@@ -6,8 +6,8 @@ use std::{future::poll_fn, io, net::IpAddr, pin::Pin, sync::Arc, task::Poll, tim
 use bytes::{Buf as _, BytesMut};
 use futures::{FutureExt as _, future::BoxFuture};
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWrite as _},
-    task::coop::consume_budget,
+    io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _},
+    task::coop::{consume_budget, unconstrained},
     time::{Instant, sleep, sleep_until, timeout},
 };
 use trellis_beanstalk::Socket;
@@ -61,6 +61,7 @@ pub(crate) async fn serve(
     let mut connection = Connection::new(context, &client, &dialer, dialed, input);
     connection.session.take_over(state);
     if let Err(failure) = connection.run().await {
+        connection.send_last_bytes();
         let limit = context.settings.resume_timeout;
         let errors = dialer.describe_errors(Some(connection.session.cluster()));
         report(context, &failure, limit, &errors);
@@ -336,6 +337,16 @@ impl<'a> Connection<'a> {
             let reason = format_args!("{from} {reason}; resumed on {to} after {milliseconds} ms");
             self.context.move_log.record(&reason);
         }
+    }
+
+    /// Sends what a failed session still has for its node, if that needs no waiting.
+    fn send_last_bytes(&mut self) {
+        let stream = &mut self.link.stream;
+        let sending = async {
+            stream.write_all(&self.session.to_node).await?;
+            stream.flush().await
+        };
+        let _ = unconstrained(sending).now_or_never();
     }
 
     /// Gives up the connections to the nodes, and returns the replies that the client has not read.

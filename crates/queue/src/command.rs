@@ -346,7 +346,8 @@ pub enum LeaderCommand {
     ConfirmHealth(Timestamp),
     /// Like [`Self::RecordFault`], but only for the deliveries of one queue.
     RecordQueueFault(TubeName),
-    /// See [`MetaRow::skip_ids`](crate::MetaRow::skip_ids).
+    /// See [`MetaRow::skip_ids`](crate::MetaRow::skip_ids). It marks a restore or recovery, so from
+    /// level 9 it also releases the orphaned reservations of the replaced cluster.
     SkipIds(u64),
     /// See [`MetaRow::record_replaced`](crate::MetaRow::record_replaced).
     RecordReplaced(ReplacedCluster),

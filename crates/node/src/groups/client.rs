@@ -334,12 +334,13 @@ impl RouterTask {
         close_reason
     }
 
-    /// Ends the sessions in all groups for the same cause. A stopping node also drops connections
-    /// itself, so a client that has left counts only while the node is not stopping.
+    /// Ends the sessions in all groups for the same cause. A node that is stopping or has fenced
+    /// itself drops its connections, so that says nothing about their clients.
     fn end_sessions(&mut self, has_client_left: bool) {
         let cause = match self.interruption {
+            _ if self.data_plane.refuses_requests() => EndCause::ByCluster,
             Some(cause) => cause,
-            None if has_client_left && !self.data_plane.0.is_stopping() => EndCause::Disconnected,
+            None if has_client_left => EndCause::Disconnected,
             None => EndCause::ByCluster,
         };
         if let Some(session) = self.home_session.take() {

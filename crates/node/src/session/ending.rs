@@ -92,6 +92,8 @@ impl SessionTable {
         let orphan_ms = match cause {
             _ if session.kind == SessionKind::Api => 0,
             EndCause::Finished => 0,
+            // A period would keep the record of every proxied producer's session.
+            EndCause::Disconnected if session.is_known_idle() => 0,
             EndCause::Disconnected => periods.disconnected_ms,
             EndCause::Detached => (periods.doubtful_ms)
                 .max(periods.disconnected_ms)

@@ -643,6 +643,12 @@ impl Session {
     }
 
     fn finish(&mut self, result: Result<(), Failure>) {
+        // Without this, the node would take the closed link for the death of the proxy and its
+        // worker, and keep the job only for the node lease.
+        let interrupts_worker = result.is_err() && self.client.has_jobs() && !self.has_hung_up();
+        if self.result.is_none() && interrupts_worker {
+            ProxyMessage::Stopping.encode(&mut self.to_node);
+        }
         self.result.get_or_insert(result);
     }
 }

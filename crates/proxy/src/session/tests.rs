@@ -502,6 +502,7 @@ fn a_job_of_another_group_closes_the_connection_once_the_worker_can_take_it_over
         fixture.step(true),
         Step::Close(Err(Failure::JobOfOtherGroup))
     );
+    assert_eq!(fixture.sent(), "trellis-hang-up stopping");
 }
 
 #[test]

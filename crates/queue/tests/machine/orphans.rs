@@ -156,6 +156,16 @@ fn a_reservation_that_was_taken_over_is_confirmed() {
 }
 
 #[test]
+fn a_restore_releases_the_orphans_of_its_backup_from_level_9() {
+    for (level, expected) in [(8, "reserved"), (FEATURE_LEVEL, "ready")] {
+        let (mut fixture, job, ..) = reserved_elsewhere(level);
+        fixture.apply_leader_command(orphan_until(3_600));
+        fixture.apply_leader_command(LeaderCommand::SkipIds(1_000));
+        assert_eq!(fixture.state(job), expected);
+    }
+}
+
+#[test]
 fn a_pause_outlasts_the_incarnation_of_its_only_worker() {
     for (level, is_kept) in [(3, false), (FEATURE_LEVEL, true)] {
         let (mut fixture, _, worker, client) = reserved_elsewhere(level);

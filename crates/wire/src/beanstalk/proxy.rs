@@ -54,8 +54,8 @@ pub enum ProxyMessage {
     },
     /// The client has half-closed its connection. It has no reply.
     HangUp,
-    /// The proxy is stopping, and may close the connection while the client has jobs. It implies
-    /// [`Self::HangUp`], and has no reply.
+    /// The proxy is stopping or gives up the session, and may close the connection while the client
+    /// has jobs. It implies [`Self::HangUp`], and has no reply.
     Stopping,
     /// The client has gone without `quit`. The node closes the connection.
     End,

@@ -104,10 +104,11 @@ fn exemption(
 ) -> Option<&'static str> {
     let (session, from) = (held.connection, held.invoked_at);
     let closed = run.connections[&session].closed;
-    let was_recovered = run
-        .node_events
-        .iter()
-        .any(|(time, _, event)| *event == NodeEvent::Recovered && (from..taken_at).contains(time));
+    let was_recovered = run.node_events.iter().any(|(time, node, event)| {
+        *event == NodeEvent::Recovered
+            && (from..taken_at).contains(time)
+            && run.groups.group_of(node) == Some(JobId(job.params.id).group())
+    });
     // A reservation that was taken over has no reserve on this connection, and is confirmed.
     let reserve = job.ops.iter().map(|index| &run.ops[*index]).rfind(|op| {
         op.connection == session

@@ -105,7 +105,7 @@ impl Run {
 
     /// Returns the intervals in which faults affected so many members that the others may have had
     /// no leader.
-    pub(super) fn outages(&self, group: GroupId) -> Vec<Exposure> {
+    fn outages(&self, group: GroupId) -> Vec<Exposure> {
         let members = self.members(group);
         let mut impairments = Vec::new();
         for fault in &self.faults {

@@ -19,8 +19,8 @@ const OUTAGE_MIN: Nanos = 1_800 * MILLI;
 const QUORUM_LOSS_NOTICE: Nanos = 1_500 * MILLI;
 
 impl Run {
-    /// Returns the intervals in which a fault affected most members, or could suspend a node while
-    /// nothing was committed. A commit that is only slow is no outage.
+    /// Returns the intervals in which most members had no process, or a fault could suspend a node
+    /// while nothing was committed. A commit that is only slow is no outage.
     pub(super) fn find_possible_outages(&self) -> Vec<(GroupId, Range<Nanos>)> {
         let mut outages = Vec::new();
         for (&group, stalls) in &self.stalls {
@@ -30,8 +30,11 @@ impl Run {
                 .gaps(OUTAGE_MIN)
                 .filter(|gap| exposures.clone().any(|it| it.overlaps(gap.start, gap.end)));
             outages.extend(gaps.map(|gap| (group, gap)));
-            let of_majority = self.outages(group).into_iter();
-            outages.extend(of_majority.map(|it| (group, it.from..it.to)));
+            // A restart of all nodes counts, however short it is.
+            let downtimes = self.majority_downtimes(group).into_iter();
+            outages.extend(
+                downtimes.map(|downtime| (group, downtime.start..stalls.postpone(downtime.end))),
+            );
         }
         outages
     }
@@ -63,14 +66,17 @@ impl Run {
         let margin = QUORUM_LOSS_NOTICE + self.early();
         let outages = self.majority_downtimes(group);
         let outage = outages.iter().find(|outage| {
-            outage.start + margin < due.start && due.end.saturating_add(margin) < outage.end
+            // The members may have changed, so that the others are still a majority.
+            let mut gaps = self.stalls[&group].gaps(OUTAGE_MIN);
+            outage.start + margin < due.start
+                && due.end.saturating_add(margin) < outage.end
+                && gaps.any(|gap| gap.start <= outage.start && outage.end <= gap.end)
         });
         let end = outage.map_or(due.start, |outage| outage.end + ttr.min(GRACE_MAX));
         end.saturating_sub(self.early())
     }
 
-    /// Returns the intervals in which most initial members had no process, and nothing was
-    /// committed. The second condition covers a cluster whose members have changed.
+    /// Returns the intervals in which most initial members had no process.
     fn majority_downtimes(&self, group: GroupId) -> Vec<Range<Nanos>> {
         let members = self.members(group);
         let (mut down, mut since, mut downtimes) = (BTreeSet::new(), None, Vec::new());
@@ -86,10 +92,6 @@ impl Run {
                 downtimes.push(since..*time);
             }
         }
-        downtimes.retain(|downtime| {
-            let mut gaps = self.stalls[&group].gaps(OUTAGE_MIN);
-            gaps.any(|gap| gap.start <= downtime.start && downtime.end <= gap.end)
-        });
         downtimes
     }
 }

@@ -146,12 +146,21 @@ impl Run {
     }
 
     /// Whether a node may have seen this connection break in this period, although the client did
-    /// not close it: its network was cut, or a balancer has disconnected from an unready node.
+    /// not close it: its network was cut, or a balancer has disconnected from a running node that
+    /// failed its health check.
     pub(crate) fn may_have_broken(&self, session: u64, from: Nanos, to: Nanos) -> bool {
         let connection = &self.connections[&session];
-        self.exposures_of(connection).any(|exposure| {
-            (exposure.effect == Effect::Disconnection || connection.node == BALANCER)
-                && exposure.overlaps(from, to)
+        self.exposures.iter().any(|exposure| {
+            let may_break = match exposure.effect {
+                Effect::Disconnection => {
+                    may_be_same(connection.direct_node(), exposure.node.as_deref())
+                }
+                Effect::Silence | Effect::BadLink | Effect::Failure => {
+                    connection.node == BALANCER && !self.is_kill(exposure)
+                }
+                Effect::Drain | Effect::Restore | Effect::GroupPartition => false,
+            };
+            may_break && exposure.overlaps(from, to)
         })
     }
 
@@ -160,10 +169,25 @@ impl Run {
     pub(crate) fn may_be_unconfirmed(&self, op: &Operation) -> bool {
         let mut exposures = self.exposures_of(&self.connections[&op.connection]);
         exposures.any(|exposure| {
-            let began_at = exposure.began_at.min(exposure.from);
+            // A node without a process delivers no job.
+            let delivers_until = if self.is_kill(exposure) {
+                exposure.began_at.saturating_add(self.early())
+            } else {
+                exposure.ended_at
+            };
             (exposure.effect.suspends() || exposure.effect == Effect::GroupPartition)
-                && began_at <= op.completed_at.saturating_add(LAST_CONTACT_AGE_MAX)
-                && op.invoked_at <= exposure.ended_at
+                && exposure.began_at.min(exposure.from)
+                    <= op.completed_at.saturating_add(LAST_CONTACT_AGE_MAX)
+                && op.invoked_at <= delivers_until
+        })
+    }
+
+    /// Whether the exposure began with the end of its node's process.
+    fn is_kill(&self, exposure: &Exposure) -> bool {
+        self.node_events.iter().any(|(time, node, event)| {
+            *event == NodeEvent::Killed
+                && exposure.node.as_ref() == Some(node)
+                && time.abs_diff(exposure.began_at) <= self.early()
         })
     }
 

@@ -261,11 +261,16 @@ impl Fixture {
 
     /// Records that a client opens `connection` to the proxy at time 1.
     pub(crate) fn proxied(&mut self, connection: u64) -> &mut Self {
+        self.opened(connection, trellis_checker::history::PROXY)
+    }
+
+    /// Records that a client opens `connection` to `node` at time 1.
+    pub(crate) fn opened(&mut self, connection: u64, node: &str) -> &mut Self {
         self.records.push(Record::Opened {
             t: MILLI,
             connection,
             client: 0,
-            node: trellis_checker::history::PROXY.to_owned(),
+            node: node.to_owned(),
         });
         self
     }

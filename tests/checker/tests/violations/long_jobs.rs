@@ -2,7 +2,7 @@
 
 use trellis_checker::{
     Invariant::*,
-    history::{Body, Call, NodeEvent, Reply},
+    history::{BALANCER, Body, Call, NodeEvent, PROXY, Reply},
     workload::Profile,
 };
 use trellis_types::{Priority, Seconds};
@@ -10,6 +10,7 @@ use trellis_types::{Priority, Seconds};
 use crate::fixture::*;
 
 const KILL: u32 = 1;
+const FREEZE: u32 = 6;
 const CLIENTS_CUT: u32 = 16;
 const SLOW_DISK: u32 = 29;
 const DRAIN: u32 = 43;
@@ -22,9 +23,8 @@ fn reserve_long() -> Call {
     }
 }
 
-/// Returns a history in which connection 1, on n1, has reserved job 1 at 1 s for 20 s. The node lease
-/// is 2 s.
-fn worker_on_n1() -> Fixture {
+/// Returns a history in which job 1 is ready, with a TTR of 20 s. The node lease is 2 s.
+fn long_job() -> Fixture {
     let [tube, _] = Profile::long_job_tubes();
     let put = Call::Put {
         tube,
@@ -35,6 +35,12 @@ fn worker_on_n1() -> Fixture {
     };
     let mut fixture = Fixture::new();
     fixture.op(3, 10, 20, put, inserted(1));
+    fixture
+}
+
+/// Returns a history in which connection 1, on n1, has reserved the job at 1 s.
+fn worker_on_n1() -> Fixture {
+    let mut fixture = long_job();
     fixture.op(1, 1_000, 1_010, reserve_long(), reserved(1, "a"));
     fixture
 }
@@ -76,6 +82,27 @@ fn a_broken_connection_or_a_restore_excuses_only_the_jobs_that_it_affects() {
     redelivered(KILL, 3_000, 6_000)
         .fault_of(CLIENTS_CUT, &["n3"], 3_000, 9_000)
         .assert_violates(I27);
+}
+
+#[test]
+fn a_killed_node_excuses_no_job_behind_a_balancer_or_the_proxy() {
+    let redelivered_behind = |entry, fault, from| {
+        let mut fixture = long_job();
+        fixture
+            .opened(4, entry)
+            .op(4, 3_000, 3_010, reserve_long(), reserved(1, "a"))
+            .fault_of(fault, &["n1"], from, 12_000)
+            .op(2, 9_000, 9_010, reserve_long(), reserved(1, "a"));
+        if fault == KILL {
+            fixture.node_event("n1", from, NodeEvent::Killed);
+        }
+        fixture
+    };
+    redelivered_behind(BALANCER, FREEZE, 5_000).assert_passes();
+    redelivered_behind(BALANCER, KILL, 5_000).assert_violates(I27);
+    redelivered_behind(PROXY, FREEZE, 5_000).assert_violates(I27);
+    // The job was reserved on another node, while n1 was down.
+    redelivered_behind(PROXY, KILL, 1_000).assert_violates(I27);
 }
 
 #[test]

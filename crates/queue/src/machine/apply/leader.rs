@@ -40,6 +40,9 @@ impl Machine {
                 if self.has(Feature::ReplacedClusters) {
                     self.meta.skip_ids(*count);
                 }
+                if self.has(Feature::LongOrphans) {
+                    self.release_all_orphans(out);
+                }
             }
             LeaderCommand::RecordReplaced(cluster) => {
                 if self.has(Feature::ReplacedClusters) {

@@ -118,6 +118,14 @@ impl Machine {
         self.make_ready(job, out);
     }
 
+    pub(super) fn release_all_orphans(&mut self, out: &mut Outcome) {
+        let reserved = self.reservations.keys().copied();
+        let orphans: Vec<JobId> = reserved.filter(|job| self.is_orphaned(*job)).collect();
+        for job in orphans {
+            self.release_orphan(job, out);
+        }
+    }
+
     /// Returns whether `job` is a message of a managed queue whose reservation is orphaned because
     /// its client's connection broke. A message that crashes its worker must not be retried
     /// forever.
