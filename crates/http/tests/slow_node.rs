@@ -1,5 +1,5 @@
-//! Tests that a slow or stopping node ends the HTTP and WebSocket connections that were open before,
-//! and that an overloaded node keeps them.
+//! Tests that a slow or stopping node ends the HTTP and WebSocket connections that were open
+//! before, and that an overloaded node keeps them.
 
 use std::{
     io::{Read as _, Write as _},

@@ -128,9 +128,9 @@ impl NodeSettings {
 
     /// Returns how long the reservations of a node that last responded `age` ago remain orphaned.
     ///
-    /// A single node orphans none, because it is a drop-in replacement for beanstalkd, whose restart
-    /// releases them. A restored or recovered cluster has one voter until it has ended the sessions
-    /// of the old nodes, so those are not kept for their TTR either.
+    /// A single node orphans none, because it is a drop-in replacement for beanstalkd, whose
+    /// restart releases them. A restored or recovered cluster has one voter until it has ended the
+    /// sessions of the old nodes, so those are not kept for their TTR either.
     pub(crate) fn orphan_periods(
         &self,
         membership: &Membership,

@@ -93,14 +93,18 @@ impl LogStalls {
         due.saturating_add(self.waited_before(until) - self.waited_before(due))
     }
 
-    /// Returns the intervals of at least `length` in which no write was both sent and acknowledged.
+    /// Returns the intervals of at least `length` in which no write was both sent and acknowledged,
+    /// although clients waited for at least half of that time.
     pub(crate) fn gaps(&self, length: Nanos) -> impl Iterator<Item = Range<Nanos>> {
         let starts = [0]
             .into_iter()
             .chain(self.commits.iter().map(|(from, _)| *from));
         let ends = self.commits.iter().map(|(_, to)| *to).chain([Nanos::MAX]);
         let gaps = starts.zip(ends).map(|(from, to)| from..to);
-        gaps.filter(move |gap| gap.end.saturating_sub(gap.start) >= length)
+        gaps.filter(move |gap| {
+            gap.end.saturating_sub(gap.start) >= length
+                && self.waited_before(gap.end) - self.waited_before(gap.start) >= length / 2
+        })
     }
 
     /// Returns the total time before `time` during which some client was waiting.

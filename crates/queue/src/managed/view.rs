@@ -50,8 +50,8 @@ pub struct QueueActivity {
     pub last_reserved: Timestamp,
     /// When a delivery last started, ended or was extended, or 0 if that is unknown.
     pub last_progress: Timestamp,
-    /// The timeout of the next ready message. A worker whose own delivery has no timeout is expected
-    /// to take at most this long.
+    /// The timeout of the next ready message. A worker whose own delivery has no timeout is
+    /// expected to take at most this long.
     pub timeout: Seconds,
     /// The events of the last five to six minutes. If they include no acknowledgement, the period
     /// extends back to the minute of the last one, up to an hour. A quiet queue thus keeps its

@@ -144,7 +144,7 @@ fn an_unconfirmed_reservation_ends_sooner_from_level_9() {
 #[test]
 fn a_reservation_that_was_taken_over_is_confirmed() {
     let mut fixture = Fixture::at_level(FEATURE_LEVEL);
-    let first = fixture.new_session_on(incarnation(3, 1));
+    let first = fixture.new_session();
     let second = fixture.new_session_on(incarnation(2, 1));
     let job = fixture.put(first, "mail");
     assert_eq!(fixture.try_reserve(first, &["mail"]), Some(job));

@@ -29,8 +29,8 @@ pub struct QueueHealth {
     pub needing_attention: Vec<(String, QueueCondition)>,
     /// The number of workers of the oldest queues and plain tubes, where it is known.
     pub workers_by_queue: Vec<(String, u64)>,
-    /// The queues and plain tubes with the longest-running jobs, each with the seconds for which its
-    /// oldest one has run.
+    /// The queues and plain tubes with the longest-running jobs, each with the seconds for which
+    /// its oldest one has run.
     pub running_age_by_queue: Vec<(String, u64)>,
     /// The longest wait of a ready message in seconds, except in queues that are paused or have
     /// only dead letters.

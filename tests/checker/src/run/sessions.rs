@@ -164,8 +164,8 @@ impl Run {
         })
     }
 
-    /// Whether the reserve got its job during a failure or in the last moment before it, so that its
-    /// node may not have confirmed the reservation (ADR 0021).
+    /// Whether the reserve got its job during a failure or in the last moment before it, so that
+    /// its node may not have confirmed the reservation (ADR 0021).
     pub(crate) fn may_be_unconfirmed(&self, op: &Operation) -> bool {
         let mut exposures = self.exposures_of(&self.connections[&op.connection]);
         exposures.any(|exposure| {

@@ -123,8 +123,8 @@ impl Profile {
         [Self::paced_tube(), second]
     }
 
-    /// Returns the tubes of the jobs that outlast the node lease. In a cluster with two groups, each
-    /// group owns one of them.
+    /// Returns the tubes of the jobs that outlast the node lease. In a cluster with two groups,
+    /// each group owns one of them.
     pub fn long_job_tubes() -> [TubeName; 2] {
         [b"long-0", b"long-1"]
             .map(|name| TubeName::parse(name).unwrap_or_else(|_| TubeName::default_tube()))

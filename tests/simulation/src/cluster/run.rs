@@ -345,8 +345,8 @@ fn run_phases(
     record_final_states(world)
 }
 
-/// Runs the workers of long jobs once the upgrade is finished. Earlier levels keep a reservation only
-/// for the node lease.
+/// Runs the workers of long jobs once the upgrade is finished. Earlier levels keep a reservation
+/// only for the node lease.
 async fn run_long_jobs(clients: Arc<ClientContext>, node_lease: Duration) {
     while !clients.environment.is_at_highest_level() {
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -1,5 +1,5 @@
-//! Workers whose jobs outlast the node lease. About half of them are idle, so a job that returns too
-//! early soon reaches a second worker.
+//! Workers whose jobs outlast the node lease. About half of them are idle, so a job that returns
+//! too early soon reaches a second worker.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,8 +19,8 @@ use super::{
 const PRODUCER: u32 = 4_000;
 const WORKERS: u32 = 8;
 
-/// Puts and works on jobs until the run stops. They take 1.5 to 2.5 node leases, and their TTR is 3.
-/// The cluster must be at the highest feature level.
+/// Puts and works on jobs until the run stops. They take 1.5 to 2.5 node leases, and their TTR is
+/// 3. The cluster must be at the highest feature level.
 pub async fn run_long_jobs<P: Environment>(shared: Arc<RunContext<P>>, node_lease: Duration) {
     let mut clients = JoinSet::new();
     clients.spawn(produce(shared.clone(), node_lease));
@@ -83,7 +83,8 @@ async fn run_job<P: Environment>(
     request_on_any_connection(shared, client, &Call::Delete { job }).await;
 }
 
-/// Repeats `call` until it has a known outcome. Returns `None` if it fails after the run has stopped.
+/// Repeats `call` until it has a known outcome. Returns `None` if it fails after the run has
+/// stopped.
 async fn request_on_any_connection<P: Environment>(
     shared: &RunContext<P>,
     client: &mut RecordingClient<P>,

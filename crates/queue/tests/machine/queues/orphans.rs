@@ -1,7 +1,7 @@
 //! Tests of messages whose worker has lost its connection, or whose cluster has had an outage
 //! (ADR 0021).
 
-use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Protocol, WorkerInfo};
+use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Protocol, WorkerInfo, managed::ExhaustedAction};
 
 use super::*;
 
@@ -11,6 +11,7 @@ fn reserved(level: u32) -> (Fixture, SessionId, JobId) {
     let (mut fixture, worker) = setup_at_level(level);
     let policy = Policy {
         max_retries: Some(0),
+        exhausted: Some(ExhaustedAction::Bury),
         ..Policy::default()
     };
     fixture.configure_queue(worker, "q", policy);

@@ -1,4 +1,5 @@
-//! Bulk commands, which delete, retry, redrive, move or release many messages in one step (ADR 0016).
+//! Bulk commands, which delete, retry, redrive, move or release many messages in one step (ADR
+//! 0016).
 //!
 //! The caller selects messages with a read, and sends their IDs together with a cutoff. Because
 //! they can change in between, the state machine checks each one again. A retry, redrive or move
