@@ -10,9 +10,12 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use trellis_api::{Operation as _, routes::ShowStats};
 use trellis_testkit::{
+    Client,
     admin::{get, http_request, status},
     process::{Cluster, clean_command, temporary_dir, trellis_binary},
+    wait_until,
 };
+use trellis_types::TubeName;
 
 use super::Cli;
 
@@ -40,6 +43,8 @@ const CHANGES: &[&str] = &[
     "queues delete work",
     "queues delete hook",
     "queues redrive dead",
+    "queues release held",
+    "queues release held msg_6",
     "queues retry work",
     "queues retry work --state delayed",
     "queues retry kept --state failed",
@@ -92,6 +97,7 @@ const REFUSALS: &[(&str, &str)] = &[
     ("queues ack work 2.1 nonsense", "nonsense"),
     ("queues fail work 2.1 nonsense", "nonsense"),
     ("queues redrive dead msg_1 nonsense", "nonsense"),
+    ("queues release held msg_6 nonsense", "nonsense"),
     ("queues retry work msg_1 nonsense", "nonsense"),
     ("queues purge work msg_1 nonsense", "nonsense"),
     ("queues move work --to missing --yes", "queue_not_found"),
@@ -216,7 +222,10 @@ impl Fixture {
         let binary = trellis_binary().expect("the binary was built");
         let node = || {
             Cluster::builder()
-                .settings(&[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")])
+                .settings(&[
+                    ("TRELLIS_PUSH_ALLOW", "127.0.0.0/8"),
+                    ("TRELLIS_KEEP_RESERVATIONS", "always"),
+                ])
                 .start()
                 .expect("a node")
         };
@@ -282,6 +291,8 @@ impl Fixture {
             "queues send kept 5",
             "queues pull kept",
             "queues ack kept 5.1",
+            "queues create held --processing-timeout 1h",
+            "queues send held 6",
             "schedules create yearly --at 2099-01-01T00:00:00Z --queue work",
         ] {
             let output = fixture.run(line);
@@ -295,7 +306,20 @@ impl Fixture {
             Duration::from_secs(30),
         );
         assert_eq!(report.expect("a response").status, 204);
+        fixture.orphan_message();
         fixture
+    }
+
+    /// Leaves `msg_6` reserved for a worker that has disconnected.
+    fn orphan_message(&self) {
+        let tube = TubeName::parse(b"held").expect("a name");
+        let mut worker = Client::for_tube(self.nodes[0].address(0), &tube).expect("a connection");
+        worker.reserve(10).expect("a reply").expect("the message");
+        drop(worker);
+        wait_until("the node to notice the disconnect", || {
+            let output = self.run("queues release held msg_6 --dry-run");
+            output.status.success().then_some(()).ok_or(output)
+        });
     }
 
     fn run(&self, line: &str) -> Output {

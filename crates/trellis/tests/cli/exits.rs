@@ -532,7 +532,7 @@ fn a_local_cluster_restarts_dead_nodes_and_stops_them_when_it_exits() {
 
     let mut cluster = Process::local(dir.path(), port);
     let mut client = cluster.client(0);
-    send(&mut client, "reserve\r\n");
+    send(&mut client, "reserve-job 1\r\n");
     expect_reply(&mut client, "RESERVED 1 1\r\na\r\n");
     let pids = nodes
         .each_ref()
