@@ -22,7 +22,7 @@ const TOUCHES_NEITHER: &[(&str, &str)] = &[
         "queues",
         "create list set delete stats show search resend failed dismiss keys workers pause \
          resume messages send pull ack fail dead-letters causes names redrive retry move \
-         purge",
+         purge release",
     ),
     (
         "tubes",
