@@ -115,6 +115,16 @@ fn finish(programs: &mut Programs, address: SocketAddr, workers: usize, title: &
     report
 }
 
+/// Starts a proxy under a substitute for systemd.
+fn start_supervised_proxy(nodes: impl IntoIterator<Item = SocketAddr>) -> ProxyProcess {
+    let mut command = clean_command("python3".as_ref());
+    command.arg(repository_path(
+        "tests/clients/python/application/service_manager.py",
+    ));
+    command.arg(trellis_binary().expect("a binary"));
+    ProxyProcess::start_with(command, nodes, &[]).expect("a proxy")
+}
+
 /// Runs all applications through a proxy for `nodes` during `disturb`, and asserts that they notice
 /// only a pause.
 fn check_with_proxy(
@@ -123,12 +133,7 @@ fn check_with_proxy(
     load: Load,
     disturb: impl FnOnce(&Programs, &ProxyProcess),
 ) {
-    let mut command = clean_command("python3".as_ref());
-    command.arg(repository_path(
-        "tests/clients/python/application/service_manager.py",
-    ));
-    command.arg(trellis_binary().expect("a binary"));
-    let proxy = ProxyProcess::start_with(command, nodes, &[]).expect("a proxy");
+    let proxy = start_supervised_proxy(nodes);
     let pauses = PauseMeter::start(proxy.address);
     let applications = frameworks(Protocol::Proxied, proxy.address, load);
     let mut programs = Programs::start(applications, load);
@@ -162,20 +167,43 @@ pub(super) fn check_failure_with_proxy(failure: Failure, load: Load) {
     });
 }
 
+fn restart(proxy: &ProxyProcess) {
+    let starts = count_starts(proxy);
+    kill_process(Pid::from_child(&proxy.process.0), Signal::HUP).expect("it runs");
+    wait_until_within(LONG_JOB_TIME, "the proxy to restart", || {
+        (count_starts(proxy) > starts)
+            .then_some(())
+            .ok_or_else(|| proxy.log())
+    });
+}
+
 pub(super) fn check_proxy_restarts(load: Load) {
     let nodes = Nodes::start(3);
     let restart_twice = |programs: &Programs, proxy: &ProxyProcess| {
-        for starts in [2, 3] {
-            kill_process(Pid::from_child(&proxy.process.0), Signal::HUP).expect("it runs");
-            wait_until_within(2 * LONG_JOB_TIME, "the proxy to restart", || {
-                (count_starts(proxy) == starts)
-                    .then_some(())
-                    .ok_or_else(|| proxy.log())
-            });
+        for _ in 0..2 {
+            restart(proxy);
             programs.wait_for_runs(1);
         }
     };
     check_with_proxy("ProxyRestarts", addresses(&nodes), load, restart_twice);
+}
+
+/// The long jobs outlast the proxy's drain, so all clients are disconnected. Still no job may be
+/// lost or repeated.
+pub(super) fn check_proxy_restart_during_long_jobs(load: Load) {
+    let nodes = Nodes::start(3);
+    let proxy = start_supervised_proxy(addresses(&nodes));
+    let mut programs = Programs::start(frameworks(Protocol::Proxied, proxy.address, load), load);
+    restart(&proxy);
+    let report = finish(
+        &mut programs,
+        proxy.address,
+        1,
+        "ProxyRestart during long jobs",
+    );
+    for (name, counts) in &report.0 {
+        assert_eq!([counts.lost(), counts.repeated()], [[""; 0]; 2], "{name}");
+    }
 }
 
 /// Runs all applications behind HAProxy through `failure`, and asserts that no job is lost or

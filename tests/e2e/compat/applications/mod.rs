@@ -18,7 +18,7 @@ use self::{
     application::Load,
     failures::{
         Failure, check, check_failure_with_proxy, check_partitions_with_proxy,
-        check_proxy_restarts, check_teams,
+        check_proxy_restart_during_long_jobs, check_proxy_restarts, check_teams,
     },
     maintenance::{Clients, Target, check_all_operations, check_one_restart},
 };
@@ -140,7 +140,15 @@ mod full {
 
     #[test]
     fn proxy_restarts() {
-        check_proxy_restarts(LOAD);
+        check_proxy_restarts(Load {
+            has_long_jobs: false,
+            ..LOAD
+        });
+    }
+
+    #[test]
+    fn proxy_restart_during_long_jobs() {
+        check_proxy_restart_during_long_jobs(LOAD);
     }
 
     #[test]
