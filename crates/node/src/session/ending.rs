@@ -30,15 +30,15 @@ pub(crate) enum EndCause {
 }
 
 impl SessionTable {
-    /// Ends the session of a client that has disconnected.
-    ///
-    /// Its queued requests are dropped. Those that are already in a batch still run, unless
-    /// [`Self::check_timeouts`] rebuilds that batch before it is sent.
+    #[cfg(any(test, feature = "model"))]
     pub(crate) fn disconnect(&mut self, id: ConnectionId) {
         self.end(id, EndCause::Disconnected);
     }
 
     /// Ends a session whose owner has dropped it.
+    ///
+    /// Its queued requests are dropped. Those that are already in a batch still run, unless
+    /// [`Self::check_timeouts`] rebuilds that batch before it is sent.
     pub(crate) fn end(&mut self, id: ConnectionId, cause: EndCause) {
         self.end_session(id, None, cause);
     }
