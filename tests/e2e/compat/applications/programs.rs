@@ -187,7 +187,10 @@ impl Programs {
             // Dozens of interpreters that start at once would starve the nodes.
             wait_until(&format!("{} to start", started.application.name), || {
                 let is_silent = started.output.0.lock().expect("no panic").is_empty();
-                if is_silent {
+                // Later waits skip the long jobs, so they must be running by now.
+                let awaits_long_job = started.application.job_time >= LONG_JOB_TIME
+                    && started.output.count_runs() < started.producers.len();
+                if is_silent || awaits_long_job {
                     Err(fs::read_to_string(directory.path().join("errors")))
                 } else {
                     Ok(())
