@@ -9,11 +9,9 @@ use crate::{
     Coverage, Finding, Invariant, Operation, Run, display,
     history::{Call, ClosedBy, Nanos, NodeEvent, Reply},
     partition::{JobHistory, Partition},
+    run::RESTORE,
     workload::Profile,
 };
-
-/// The number of the fault that replaces the cluster by one restored from a backup.
-const RESTORE_FAULT: u32 = 47;
 
 pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Vec<Finding> {
     let tubes = Profile::long_job_tubes();
@@ -119,7 +117,7 @@ fn exemption(
         Some("long job: its worker closed the connection")
     } else if run.may_have_broken(session, from, taken_at) {
         Some("long job: its connection broke outside the cluster")
-    } else if was_recovered || run.had_fault(&[RESTORE_FAULT], from, taken_at) {
+    } else if was_recovered || run.had_fault(&[RESTORE], from, taken_at) {
         Some("long job: the cluster was replaced")
     } else if reserve.is_some_and(|op| run.may_be_unconfirmed(op)) {
         Some("long job: reserved in the last moment")

@@ -9,14 +9,12 @@ use crate::{
     Coverage, Finding, Invariant, Run, display,
     history::{ClosedBy, Nanos, PROXY, Reply, SECOND},
     operation::Outcome,
+    run::RESTORE,
 };
 
 /// The shortest outage that can end a session: reservations outlast a broken connection for this
 /// long.
 const OUTAGE_MIN: Nanos = 2 * SECOND;
-
-/// The number of the fault that replaces the cluster by one restored from a backup.
-const RESTORE_FAULT: u32 = 47;
 
 pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     let writes = run
@@ -66,7 +64,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         let last_write = writes.clone().rfind(|op| op.connection == *id);
         let working_at = last_write.map_or(connection.opened_at, |op| op.invoked_at);
         let is_excused = has_outage(&commits, working_at, closed_at)
-            || run.had_fault(&[RESTORE_FAULT], connection.opened_at, closed_at);
+            || run.had_fault(&[RESTORE], connection.opened_at, closed_at);
         if is_excused {
             excused += 1;
             continue;

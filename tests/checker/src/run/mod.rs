@@ -33,6 +33,9 @@ pub(crate) use planned::{Disturbance, DisturbanceKind};
 /// restart, an upgrade and a removal.
 const DRAIN_FAULTS: [u32; 5] = [8, 40, 43, 44, 68];
 
+/// The fault that replaces the cluster by one restored from a backup. It ends all deliveries.
+pub(crate) const RESTORE: u32 = 47;
+
 /// A step of a wall clock. Not even a managed queue may notice it.
 const CLOCK_STEP: u32 = 23;
 

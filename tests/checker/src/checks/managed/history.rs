@@ -5,11 +5,11 @@ use super::trace::ScenarioTrace;
 use crate::{
     Coverage, Finding, Invariant,
     history::{Nanos, SECOND, managed::Event},
+    run::RESTORE,
 };
 
-/// The numbers of the faults that delete history.
+/// The number of a fault that deletes history, as a restore does.
 const FULL_DISK: u32 = 30;
-const RESTORE: u32 = 47;
 
 /// History stays suspended after a full disk until a leader has seen the free space, which other
 /// faults can delay.

@@ -1,9 +1,10 @@
 //! Checks the long polls with long leases (ADR 0025).
 
-use super::{timing::RESTORE, trace::ScenarioTrace};
+use super::trace::ScenarioTrace;
 use crate::{
     Coverage, Finding, Invariant,
     history::{Nanos, NodeEvent, SECOND, managed::Event},
+    run::RESTORE,
 };
 
 /// A pull that is served this long after it was sent has waited, or has outlasted the delivery

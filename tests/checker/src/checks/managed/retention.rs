@@ -1,13 +1,11 @@
 //! Checks the upper bound of M6: no message is delivered after its retention period, and an expired
 //! message is discarded promptly.
 
-use super::{
-    timing::RESTORE,
-    trace::{MessageTrace, ScenarioTrace},
-};
+use super::trace::{MessageTrace, ScenarioTrace};
 use crate::{
     Coverage, Finding, Invariant,
     history::{MILLI, Nanos, SECOND},
+    run::RESTORE,
     workload::scenario::{LONG_TIMEOUT_S, Operation, Route},
 };
 

@@ -4,11 +4,9 @@ use super::trace::{MessageTrace, ScenarioTrace};
 use crate::{
     Finding, Invariant,
     history::{Nanos, SECOND},
+    run::RESTORE,
     workload::scenario::{Action, Consumer, LONG_TIMEOUT_S, Operation, Route, TIMEOUT_S},
 };
-
-/// The fault number of a restore, which ends all deliveries.
-pub(super) const RESTORE: u32 = 47;
 
 fn earliest_due(message: &MessageTrace<'_>) -> Nanos {
     message.send_started_at + u64::from(message.plan.delay_s) * SECOND
