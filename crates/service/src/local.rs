@@ -319,9 +319,8 @@ impl LocalQueues {
     /// Whether this node refuses all commands. A stopping node does so shortly before
     /// [`Self::closed`] resolves.
     pub fn refuses_requests(&self) -> bool {
-        !self
-            .node()
-            .is_ok_and(|node| !node.data_plane().refuses_requests())
+        let node = self.node().ok();
+        node.is_none_or(|node| node.data_plane().refuses_requests())
     }
 
     /// The maximum size of a body that is sent through the HTTP API.
