@@ -37,6 +37,10 @@ pub(super) enum Failure {
     SlowFollower,
 }
 
+/// A worker that exits after losing its node leaves a job that waits for its TTR of up to 90 s.
+/// With this wait, the workers have 120 s to finish.
+const ABANDONED_JOB_WAIT: Duration = Duration::from_secs(75);
+
 /// How long a node stays frozen, slow or cut off. This exceeds the node lease.
 const OUTAGE: Duration = Duration::from_secs(20);
 
@@ -105,9 +109,15 @@ fn cause(failure: Failure, nodes: &mut Nodes, programs: &Programs) -> Report {
 }
 
 /// Lets the workers run some more jobs and finish all. Prints and returns the counts.
-fn finish(programs: &mut Programs, address: SocketAddr, workers: usize, title: &str) -> Report {
+fn finish(
+    programs: &mut Programs,
+    address: SocketAddr,
+    workers: usize,
+    ttr_wait: Duration,
+    title: &str,
+) -> Report {
     programs.wait_for_runs(workers);
-    let stuck = programs.finish_jobs(address);
+    let stuck = programs.finish_jobs(address, ttr_wait);
     let report = programs.report();
     println!("\n{title}: {stuck} jobs stuck\n{report}");
     print_longest_delays(programs);
@@ -142,7 +152,13 @@ fn check_with_proxy(
     let (pause, moved) = (pauses.stop(), proxy.metric("moved_sessions_total"));
     let title =
         format!("{title} through the proxy ({moved} sessions moved, longest pause {pause:.2?})");
-    let report = finish(&mut programs, proxy.address, load.workers, &title);
+    let report = finish(
+        &mut programs,
+        proxy.address,
+        load.workers,
+        Duration::ZERO,
+        &title,
+    );
     assert!(
         (moved > 0 || count_starts(&proxy) > 1) && report.is_flawless(),
         "{}\n{}",
@@ -199,6 +215,7 @@ pub(super) fn check_proxy_restart_during_long_jobs(load: Load) {
         &mut programs,
         proxy.address,
         1,
+        Duration::ZERO,
         "ProxyRestart during long jobs",
     );
     for (name, counts) in &report.0 {
@@ -220,6 +237,7 @@ pub(super) fn check(failure: Failure, load: Load) {
         &mut programs,
         balancer.address,
         workers,
+        ABANDONED_JOB_WAIT,
         &format!("{failure:?}"),
     );
     let log = programs.errors();
@@ -278,7 +296,7 @@ pub(super) fn check_teams(load: Load) {
     for shard in &mut cluster.shards {
         cause(Failure::KilledLeader, shard, &programs);
     }
-    let report = finish(&mut programs, shop, load.workers, "Teams");
+    let report = finish(&mut programs, shop, load.workers, Duration::ZERO, "Teams");
     assert!(report.is_flawless(), "{}", programs.errors());
 }
 

@@ -177,7 +177,7 @@ fn run(
     }
     programs.wait_for_runs(1);
     let end = Instant::now();
-    let stuck = programs.finish_jobs(deployment.address(Protocol::Beanstalk));
+    let stuck = programs.finish_jobs(deployment.address(Protocol::Beanstalk), Duration::ZERO);
     print_longest_delays(&programs);
     let mut verdict = Verdict::of(&programs, &columns, end);
     if stuck > 0 {

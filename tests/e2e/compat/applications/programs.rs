@@ -26,9 +26,9 @@ use super::{
     report::{Counts, Report},
 };
 
-/// How long the workers may take to finish all jobs after the producers have stopped. A worker that
-/// exits after losing its node leaves a job that waits for its TTR of up to 90 s.
-const FINISH_MAX: Duration = Duration::from_secs(120);
+/// How long the workers may take to finish all jobs after the producers have stopped, beside a long
+/// job that is still running.
+const FINISH_MAX: Duration = Duration::from_secs(45);
 
 /// A line that a program has printed, or `exit`.
 #[derive(Clone)]
@@ -250,8 +250,14 @@ impl Programs {
     }
 
     /// Stops all producers, and lets the workers finish the jobs of the cluster at `address`.
-    /// Returns how many are left after [`FINISH_MAX`].
-    pub(super) fn finish_jobs(&mut self, address: SocketAddr) -> u64 {
+    /// Returns how many are left after [`FINISH_MAX`], and `ttr_wait` for abandoned jobs to return.
+    pub(super) fn finish_jobs(&mut self, address: SocketAddr, ttr_wait: Duration) -> u64 {
+        let job_times = self
+            .running
+            .iter()
+            .map(|running| running.application.job_time);
+        let long_job = job_times.filter(|time| *time >= LONG_JOB_TIME).max();
+        let limit = FINISH_MAX + ttr_wait.max(long_job.unwrap_or_default());
         self.stop_producers(|_| true);
         let check = || {
             let stats = wait_until("statistics", || stats(address));
@@ -266,6 +272,6 @@ impl Programs {
                 left => Err(left),
             }
         };
-        poll_until(FINISH_MAX, Duration::from_millis(200), check).unwrap_or_else(|left| left)
+        poll_until(limit, Duration::from_millis(200), check).unwrap_or_else(|left| left)
     }
 }
