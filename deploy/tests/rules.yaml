@@ -192,6 +192,17 @@ tests:
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 50m, exp_samples: []}
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 75m, exp_samples: [{labels: '{alertname="TrellisMessagesDiscarded"}', value: 1}]}
 
+  - name: a discarded failed job alerts for a while, and one whose period ends does not
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x1700}
+      - {series: 'trellis_queue_expired_failed_jobs{queue="mail", job="q", instance="a"}', values: 0 1x19 2x60}
+      - {series: 'trellis_failed_jobs_discarded_total{job="q", instance="a"}', values: 0x20 1x60}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 15m, exp_samples: []}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 25m, exp_samples: [{labels: '{alertname="TrellisMessagesDiscarded"}', value: 1}]}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 50m, exp_samples: []}
+
   - name: a backlog grows old
     interval: 1m
     input_series:

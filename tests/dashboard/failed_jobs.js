@@ -202,7 +202,7 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
 
   for (const [state, offer, confirm, result] of [
     ['failed', 'Retry the failed matches…', 'Retry 3 jobs', 'Retried 2 jobs'],
-    ['dropped', 'Send the dropped matches again…', 'Send again', 'Sent 2 jobs again'],
+    ['dropped', 'Send the dropped matches again…', 'Resend 3 jobs', 'Resent 2 jobs'],
   ]) {
     browserTest(`${state} jobs that are past their deadline or have a full key hold up no others`, async (page) => {
       const path = `/queues/f-${state}`;
@@ -227,24 +227,20 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
     });
   }
 
-  browserTest('101 dropped jobs are sent again in 2 requests', async (page) => {
-    const path = '/queues/f-batch';
-    await callApi('PUT', path, { max_retries: 0, exhausted: 'drop', history_s: 3_600 });
-    for (const max of [100, 1]) {
-      await callApi('POST', `${path}/messages`, { messages: Array.from({ length: max }, (_, body) => ({ body })) });
-      const { messages } = await callApi('POST', `${path}/pull`, { max });
-      const fail = messages.map((/** @type {any} */ { lease_id: lease }) => ({ lease_id: lease }));
-      await callApi('POST', `${path}/settle`, { fail });
-    }
-    let count = 0;
-    await page.route('**/resend', (route) => {
-      count += 1;
-      return route.continue();
-    });
-    await page.goto(`${nodes[0]}/#${path}/search`);
-    for (const name of ['Send the dropped matches again…', 'Send again']) await button(page, name).click();
-    await page.getByRole('dialog', { name: 'Sent 101 jobs again' }).waitFor();
-    assert.deepEqual([count, (await callApi('GET', path)).ready], [2, 101]);
+  browserTest('an edited copy is refused if someone has retried the job since the dialog opened', async (page) => {
+    const path = '/queues/f-edited';
+    await callApi('PUT', path, CONVERTED);
+    await callApi('POST', `${path}/messages`, { body: JSON.parse(laravelJob('Sync', 'ann')) });
+    const [{ id, lease_id: lease }] = (await callApi('POST', `${path}/pull`, {})).messages;
+    await callApi('POST', `${path}/settle`, { ack: [lease] });
+    await callApi('POST', `${path}/messages/${id}/report`, { error: 'broken' });
+    await page.goto(`${nodes[0]}/#${path}/messages/${id}`);
+    await button(page, 'Edit and send…').click();
+    await page.getByText('The original then counts as retried.').waitFor();
+    await callApi('POST', `${path}/failed-jobs/retry`, { all: true });
+    await button(page, 'Send').click();
+    await page.getByText(/has been retried, dismissed or superseded meanwhile/).waitFor();
+    assert.equal((await callApi('GET', path)).ready, 1);
   });
 
   browserTest('a bulk action explains why it misses a job that was found by its decoded arguments', async (page) => {

@@ -7,17 +7,19 @@ use utoipa::{IntoParams, ToSchema};
 
 /// How long a converted tube keeps finished jobs: one day.
 pub const HISTORY_DEFAULT_S: u32 = 86_400;
-/// Failed jobs stay for a week, so that those of a weekend are still there afterwards.
-pub const FAILED_HISTORY_DEFAULT_S: u32 = 7 * 86_400;
+/// Below feature level 9, failed jobs cannot stay until they are resolved. A conversion then keeps
+/// them for a week, so that those of a weekend are still there afterwards.
+pub const FAILED_HISTORY_FALLBACK_S: u32 = 7 * 86_400;
 
 /// Returns the policy of a converted tube, which `trellis tubes convert` also sets by default.
-pub fn default_policy() -> Policy {
+/// `keeps_failed_jobs` is whether the cluster keeps failed jobs without a period.
+pub fn default_policy(keeps_failed_jobs: bool) -> Policy {
     Policy {
         max_retries: None,
         retry_delay: Seconds(0),
         exhausted: Some(ExhaustedAction::Bury),
         history: Some(Seconds(HISTORY_DEFAULT_S)),
-        failed_history: Some(Seconds(FAILED_HISTORY_DEFAULT_S)),
+        failed_history: (!keeps_failed_jobs).then_some(Seconds(FAILED_HISTORY_FALLBACK_S)),
         ..Policy::default()
     }
 }

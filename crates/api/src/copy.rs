@@ -36,6 +36,9 @@ pub struct MessageEdit {
     )]
     #[schema(value_type = u64, required = false, maximum = 4_294_967_295_i64)]
     pub delay_s: Option<u32>,
+    /// Fail with `conflict` unless the original is still an unresolved failed job.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub if_unresolved: bool,
     /// Only check that the message can be copied, and return the queue of the copy.
     #[serde(default)]
     pub dry_run: bool,
@@ -46,8 +49,11 @@ pub struct MessageEdit {
 pub struct CopiedMessage {
     /// The queue or plain tube that receives the copy.
     pub queue: String,
-    /// False for a plain tube, which ignores the idempotency key.
+    /// False for a plain tube, which refuses an idempotency key.
     pub managed: bool,
+    /// Whether the original was an unresolved failed job, which the copy resolves.
+    #[serde(default)]
+    pub unresolved: bool,
     /// The ID of the copy. Omitted in a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]

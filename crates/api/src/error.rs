@@ -34,7 +34,7 @@ pub(crate) struct ProblemBody {
     detail: String,
     /// A stable identifier for programs.
     code: Code,
-    /// The invalid field, parameter or header.
+    /// The invalid field, parameter or header, or the setting that has refused the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     field: Option<String>,
@@ -388,7 +388,7 @@ impl From<QueueError> for Problem {
             QueueError::KeyFull => {
                 let limit = phrases::KEY_LIMIT;
                 let detail = format!("the message's key has as many messages as {limit} allows");
-                return Self::new(Code::QueueFull, detail);
+                return Self::new(Code::QueueFull, detail).with_field(limit);
             }
             QueueError::QueueFull => (
                 Code::QueueFull,
@@ -413,6 +413,14 @@ impl From<QueueError> for Problem {
             QueueError::WrongGroup => (
                 Code::QueueNotFound,
                 "the queue's name is being assigned to another shard (see `trellis group list`): try again",
+            ),
+            QueueError::Resolved => (
+                Code::Conflict,
+                "the failed job has been retried, dismissed or superseded meanwhile, so no copy was sent",
+            ),
+            QueueError::StaleCheck => (
+                Code::NoMajority,
+                "the cluster was too slow, so no copy was sent: try again",
             ),
             QueueError::KeyReused => (
                 Code::KeyReused,

@@ -20,7 +20,8 @@ pub const DEADLINE_FIELD: &str = "retryUntil";
 pub const DEADLINE_ADVICE: &str = "Laravel fails a job without running it once its retryUntil has passed; \
     use `php artisan queue:retry`, which renews the deadline, or dispatch the job again";
 
-/// Unresolved failed jobs that meet all given conditions.
+/// The unresolved failed jobs, or the finished messages of a resend, that meet all given
+/// conditions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FailedJobSelection {
@@ -81,7 +82,7 @@ pub struct FailedJobSelection {
         deserialize_with = "present",
         skip_serializing_if = "Option::is_none"
     )]
-    #[schema(value_type = String, required = false, pattern = "^[0-9]{1,19}(-[0-9]{1,19}){3}$")]
+    #[schema(value_type = String, required = false, pattern = "^[0-9]{1,19}(-[0-9]{1,19}){3,}$")]
     pub cursor: Option<String>,
 }
 
@@ -93,6 +94,9 @@ pub struct FailedJobProgress {
     /// The number of jobs that were not retried, because a later job does the same work. These jobs
     /// now count as resolved.
     pub superseded: u64,
+    /// The number of messages that a resend has skipped, because they already have a copy.
+    #[serde(default)]
+    pub already_resent: u64,
     /// The number of jobs that were not retried, because Trellis cannot tell whether they have run
     /// again since they failed. With `force`, they are retried and counted in `done` instead.
     pub unchecked: u64,

@@ -337,7 +337,14 @@ pub struct DeleteQuery {
     )]
     #[param(value_type = String, required = false)]
     pub selection: Option<String>,
+    /// Delete its unresolved failed jobs too. Required if it has any.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[param(required = false)]
+    pub failed_jobs: bool,
 }
+
+/// The `field` of the error for a queue that was not deleted, because it has failed jobs.
+pub const FAILED_JOBS_FIELD: &str = "failed_jobs";
 
 /// A change to validate.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -375,6 +382,9 @@ pub struct Preview {
     /// cannot be read.
     #[serde(default)]
     pub same_headers: bool,
+    /// Whether the queue would keep its failed jobs until they are resolved.
+    #[serde(default)]
+    pub keeps_failed_jobs: bool,
     /// If the change has `from_body`, what that finds in up to ten of the newest messages.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]

@@ -1,11 +1,12 @@
 //! Sending several finished messages again.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use crate::{
     bulk::MessageIdSchema,
     error::{Problem, ProblemBody},
+    exit::ExitOutcome,
 };
 
 /// The finished messages to send again.
@@ -15,6 +16,16 @@ pub struct Resend {
     /// Their IDs, in the order in which the copies are sent.
     #[schema(value_type = Vec<MessageIdSchema>, inline, min_items = 1, max_items = 100)]
     pub ids: Vec<String>,
+}
+
+/// The parameters of a resend of all matching messages.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct ResendQuery {
+    /// How the messages have finished: `dropped`, `expired`, `deleted` or `done`.
+    #[param(value_type = ExitOutcome, inline, required = true)]
+    pub state: Option<ExitOutcome>,
 }
 
 /// The results of sending finished messages again.

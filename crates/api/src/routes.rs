@@ -28,7 +28,7 @@ use crate::{
     operation::{Operation, Placement, QueryParams as _, Route, Scope, Workload},
     queues::{DeleteQuery, Pause, Preview, ProposedChange, Queue, QueueQuery, Queues},
     raw::{Params, RawRequest},
-    resend::{Resend, ResentMessages},
+    resend::{Resend, ResendQuery, ResentMessages},
     schedules::{
         DryRun, NewSchedule, QueueSchedules, Run, Schedule, ScheduleName, ScheduleQuery, Schedules,
     },
@@ -138,9 +138,10 @@ routes! {
 
     /// Create a queue or replace its settings
     ///
-    /// Omitted settings get their defaults, except that a queue keeps `exhausted` and `sqs`, and a
-    /// webhook queue also its `concurrency`. A plain tube becomes a queue and keeps its jobs. With
-    /// `If-None-Match: *` the queue must not exist; with `If-Match` it must have that version.
+    /// Omitted settings get their defaults, except that a queue keeps `exhausted`, `sqs` and the
+    /// three settings of its history, and a webhook queue also its `concurrency`. A plain tube
+    /// becomes a queue and keeps its jobs. With `If-None-Match: *` the queue must not exist; with
+    /// `If-Match` it must have that version.
     PutQueue(TubeName, (), ChangedSettings) -> Queue {
         put "/v1/queues/{queue}", Admin on Queue at QueueOwner as Command, is_conditional;
         put_queue(tag = "queues", params(QueuePath), request_body = Option<ChangedSettings>)
@@ -169,7 +170,7 @@ routes! {
     /// A queue with messages needs a selection that includes all of them; otherwise nothing is
     /// deleted. If the deletion takes more than 10 s, it continues in the background and
     /// `not_empty` has a `selection` with which to repeat the request. The queue's history is
-    /// deleted too, including its failed jobs.
+    /// deleted too. If it has unresolved failed jobs, that needs `failed_jobs=true`.
     DeleteQueue(TubeName, DeleteQuery, ()) -> () {
         delete "/v1/queues/{queue}", Admin on Queue at QueueOwner as BulkChange, is_conditional;
         delete_queue(tag = "queues", params(QueuePath, DeleteQuery))
@@ -253,8 +254,8 @@ routes! {
 
     /// Put a job
     ///
-    /// Works like beanstalkd's `put`, and so creates a plain tube if the name is unknown. It takes
-    /// no idempotency key.
+    /// Works like beanstalkd's `put`, and so creates a plain tube if the name is unknown. It
+    /// refuses an idempotency key.
     PutJob(TubeName, (), NewJob) -> InsertedJob {
         post "/v1/queues/{queue}/put", Produce on Queue at QueueOwner as Command, has_jobs;
         put_job(tag = "messages", params(QueuePath), request_body = NewJob)
@@ -351,13 +352,24 @@ routes! {
         200 (body = ResentMessages)
     }
 
+    /// Send all matching finished messages again
+    ///
+    /// Sends one copy of each selected message that has none yet, also if several callers ask at
+    /// once. One request handles up to 2,000 messages, oldest first, and is safe to repeat. It skips
+    /// the messages of full keys.
+    ResendMatches(TubeName, ResendQuery, FailedJobSelection) -> FailedJobProgress {
+        post "/v1/queues/{queue}/finished/resend", Admin on Queue at QueueOwner as BulkChange;
+        resend_matches(tag = "messages", params(QueuePath, ResendQuery), request_body = FailedJobSelection)
+        200 (body = FailedJobProgress)
+    }
+
     /// Send an edited copy of a message
     ///
     /// The original may be in any state, in a plain tube, or in the queue's history, and may have
     /// up to 1 MiB. The copy has its exact body, key, labels, priority, TTR and SQS attributes,
     /// apart from the edit. It is never deduplicated. The copy of a dead letter goes to its source
     /// queue, which needs the `produce` permission. A live original stays unchanged, and a finished
-    /// one counts as resent.
+    /// one counts as resent. A copy into a plain tube refuses an idempotency key.
     CopyMessage((TubeName, String), (), MessageEdit) -> CopiedMessage {
         post "/v1/queues/{queue}/messages/{id}/copy", Admin on Queue at QueueOwner as Command, is_large;
         copy_message(tag = "messages", params(QueuePath, MessagePath, IdempotencyKey), request_body = Option<MessageEdit>)

@@ -68,7 +68,7 @@ pub struct Settings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u64, required = false)]
     pub history_bytes: Option<u64>,
-    /// Seconds for which unresolved failed jobs are kept. Omitted if `history_s` applies to them.
+    /// Seconds for which unresolved failed jobs are kept. Omitted if they have no period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u32, required = false)]
     pub failed_history_s: Option<u32>,
@@ -168,9 +168,8 @@ patch! {
         history_s: Option<u32> = 1..=RETENTION_SECONDS_MAX,
         /// Maximum size of the message history; failed jobs are deleted last. Default: 1 GiB.
         history_bytes: Option<u64> = 65_536..=JSON_INTEGER_MAX,
-        /// Seconds for which unresolved failed jobs are kept; at least `history_s`. With null,
-        /// `history_s` applies to them. A change that omits this resets it to null if it shortens
-        /// `history_s`, or raises that above it.
+        /// Seconds for which unresolved failed jobs are kept, if that exceeds `history_s`. With
+        /// null, they stay until they are resolved.
         failed_history_s: Option<u32> = 1..=RETENTION_SECONDS_MAX,
         /// Where new messages have their key, labels and deduplication ID; null removes all three.
         from_body: Option<FromBody>,
@@ -265,18 +264,6 @@ impl ChangedSettings {
             rate: key_rate,
             max_messages: key_max_messages,
         } = per_key.unwrap_or_default();
-        let history = history_s.map_or(base.history, |age| age.map(Seconds));
-        let failed_history = match failed_history_s {
-            Some(age) => age.map(Seconds),
-            // A user who shortens the history expects that no record stays longer, even if a
-            // conversion has chosen a week for failed jobs.
-            None if history < base.history || history > base.failed_history => None,
-            None => base.failed_history,
-        };
-        if failed_history.is_some() && failed_history < history {
-            let detail = "failed_history_s must be at least history_s; shorten both";
-            return Err(Problem::contradiction("failed_history_s", detail));
-        }
         Ok(Policy {
             max_retries: max_retries.unwrap_or(base.max_retries),
             retry_delay: retry_delay_s.map_or(base.retry_delay, Seconds),
@@ -306,8 +293,8 @@ impl ChangedSettings {
                 messages_max: key_max_messages.unwrap_or(base.per_key.messages_max),
             },
             closed: closed.unwrap_or(base.closed),
-            history,
-            failed_history,
+            history: history_s.map_or(base.history, |age| age.map(Seconds)),
+            failed_history: failed_history_s.map_or(base.failed_history, |age| age.map(Seconds)),
             history_bytes: history_bytes.unwrap_or(base.history_bytes),
             from_body: match from_body {
                 Some(Some(change)) => change.apply(base.from_body.as_deref())?,
@@ -497,26 +484,20 @@ mod tests {
     }
 
     #[test]
-    fn only_a_shorter_history_shortens_the_period_of_failed_jobs() {
+    fn a_change_of_one_period_keeps_the_other() {
         let apply = |json: &str, base: &Policy| changes(json).expect("settings").apply(base);
-        let converted = apply(
-            r#"{"history_s": 60, "failed_history_s": 600}"#,
-            &Policy::default(),
-        )
-        .expect("valid settings");
-        for (json, period) in [
-            (r#"{"history_bytes": 65536}"#, Some(600)),
-            (r#"{"history_s": 59}"#, Some(59)),
-            (r#"{"history_s": 60}"#, Some(600)),
-            (r#"{"history_s": 120}"#, Some(600)),
-            (r#"{"history_s": 900}"#, Some(900)),
-            (r#"{"history_s": null}"#, None),
-            (r#"{"failed_history_s": 90}"#, Some(90)),
+        let both = r#"{"history_s": 60, "failed_history_s": 600}"#;
+        let base = apply(both, &Policy::default()).expect("valid settings");
+        for (json, history, failed_history) in [
+            (r#"{"history_s": 59}"#, Some(59), Some(600)),
+            (r#"{"history_s": 900}"#, Some(900), Some(600)),
+            (r#"{"failed_history_s": 30}"#, Some(60), Some(30)),
+            (r#"{"failed_history_s": null}"#, Some(60), None),
         ] {
-            let policy = apply(json, &converted).expect(json);
-            assert_eq!(policy.failed_job_period(), period.map(Seconds), "{json}");
+            let policy = apply(json, &base).expect(json);
+            assert_eq!(policy.history, history.map(Seconds), "{json}");
+            assert_eq!(policy.failed_history, failed_history.map(Seconds), "{json}");
         }
-        assert!(apply(r#"{"failed_history_s": 59}"#, &converted).is_err());
     }
 
     #[test]

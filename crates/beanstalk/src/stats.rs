@@ -96,7 +96,8 @@ pub(crate) fn server(stats: &ServerStats) -> Bytes {
             "trellis-puts-refused",
             if view.puts_refused { "true" } else { "false" },
         )
-        .number("trellis-feature-level", view.feature_level.into());
+        .number("trellis-feature-level", view.feature_level.into())
+        .quoted("trellis-clusters", &stats.clusters.join(" "));
     if let Some(unresponsive) = &stats.silent_groups {
         dict.quoted("trellis-silent-groups", &unresponsive.join(" "));
     }

@@ -40,15 +40,14 @@ pub fn accept_loss(losses: &[String], confirm: &ConfirmArgs) -> Result<(), Failu
     require_yes(ask("risk the losses above", confirm)?)
 }
 
-/// Warns of `risk`, and returns whether the user accepts it. Declining is not an error, so that the
-/// caller can offer a safer action.
-pub(crate) fn accepts_risk(
-    risk: &str,
-    question: &str,
-    confirm: &ConfirmArgs,
-) -> Result<bool, Failure> {
+/// Warns of `risk`, and returns whether the user accepts it. Returns `None` if nobody can be asked,
+/// or with `--yes`, which must not accept a risk that a script cannot decline.
+pub(crate) fn accepts_risk(risk: &str, question: &str, confirm: &ConfirmArgs) -> Option<bool> {
     warn(risk);
-    ask(question, confirm)
+    if confirm.yes || confirm.dry_run {
+        return None;
+    }
+    ask(question, confirm).ok()
 }
 
 /// Prints a warning on standard error.

@@ -28,6 +28,8 @@ pub struct Impact {
     retention: u64,
     /// Whether the webhook already has exactly the proposed headers.
     pub(crate) same_headers: bool,
+    /// Whether failed jobs would have no period of their own, and the cluster cannot keep them.
+    pub(crate) expires_failed_jobs_with_history: bool,
     pub(crate) samples: Vec<BodySample>,
     /// All settings after the change. `None` if the cluster has not validated them.
     pub(crate) settings: Option<Settings>,
@@ -126,6 +128,7 @@ pub fn preview(
         discards_history,
         starts_dropping,
         same_headers,
+        keeps_failed_jobs,
         samples,
         settings,
     } = match result {
@@ -136,7 +139,11 @@ pub fn preview(
         }
         result => result?.parse()?,
     };
+    let has_no_period = settings
+        .as_ref()
+        .is_some_and(|settings| settings.failed_history_s.is_none());
     Ok(Impact {
+        expires_failed_jobs_with_history: has_no_period && !keeps_failed_jobs,
         settings,
         discards,
         discards_soon,

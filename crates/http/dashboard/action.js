@@ -17,7 +17,7 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from './ui.js';
  * @typedef {object} Condition
  * @property {number} [version] The subject must still have this version.
  * @property {boolean} [isNew] The subject must not exist yet.
- * @property {string} [key] An idempotency key that other tabs share.
+ * @property {boolean} [withoutKey] The route refuses an idempotency key, because it cannot recognize a repeat.
  */
 
 /** @typedef {(method: string, path: string, options?: import('./api.js').Options & Condition) => Promise<any>} Write */
@@ -80,10 +80,11 @@ function idempotencyKey() {
  * @param {Map<string, string>} lost The keys of such writes.
  * @param {Parameters<Write>} parameters
  */
-async function send(lost, ...[method, path, { version, isNew, key, ...options } = {}]) {
+async function send(lost, ...[method, path, { version, isNew, withoutKey, ...options } = {}]) {
   const content = JSON.stringify([method, path, options.json, options.text]);
+  const key = lost.get(content) ?? idempotencyKey();
   const headers = {
-    'idempotency-key': key ?? lost.get(content) ?? idempotencyKey(),
+    ...(!withoutKey && { 'idempotency-key': key }),
     ...(version !== undefined && { 'if-match': `"${version}"` }),
     ...(isNew && { 'if-none-match': '*' }),
   };
@@ -92,7 +93,7 @@ async function send(lost, ...[method, path, { version, isNew, key, ...options } 
   } catch (error) {
     const problem = problemOf(error);
     if (UNKNOWN_OUTCOMES.includes(problem.code)) {
-      lost.set(content, headers['idempotency-key']);
+      lost.set(content, key);
       // The node advises retrying on any node, but the page of another node would not have this key.
       const cause = problem.code === 'internal_error' ? `${problem.detail}. ` : '';
       throw new Problem({ ...problem, detail: cause + MAY_HAVE_ACTED });

@@ -8,7 +8,7 @@ use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::Status;
 use trellis_consensus::Consensus;
 use trellis_rpc::{
-    ChannelKind, PeerChannel, Peers, StreamedCalls,
+    ChannelKind, ClusterId, PeerChannel, Peers, StreamedCalls,
     pb::{self, peer_client::PeerClient},
 };
 use trellis_types::{GroupId, NodeId, SessionId};
@@ -18,6 +18,11 @@ use crate::groups::link::group_client::GroupClient;
 /// The data plane's RPCs to other nodes. A cluster uses gRPC; tests can call other nodes
 /// in-process.
 pub trait PeerCalls: Send + Sync + 'static {
+    /// The cluster ID that the calls carry. Calls within one process carry none.
+    fn cluster(&self) -> Option<ClusterId> {
+        None
+    }
+
     /// Opens a forward stream to `leader`, which carries batches up and pings down.
     #[allow(clippy::type_complexity)]
     fn forward(
@@ -107,6 +112,10 @@ impl GrpcPeers {
 }
 
 impl PeerCalls for GrpcPeers {
+    fn cluster(&self) -> Option<ClusterId> {
+        Some(self.peers.identity().get().cluster)
+    }
+
     fn forward(
         &self,
         leader: NodeId,

@@ -5,7 +5,9 @@ use trellis_types::{JobId, NodeId, SessionId, SessionKey};
 
 use crate::{
     TubeId,
-    managed::{DocumentId, FailedJobMove, MessageGroupId, Resolution, SegmentRecord},
+    managed::{
+        DocumentId, FailedJobMove, MessageGroupId, Resolution, ResolvedJobRemoval, SegmentRecord,
+    },
 };
 
 /// One effect of `apply` on the state. The store and other consumers follow the state through these
@@ -27,6 +29,9 @@ pub enum Change {
     /// Failed jobs move between history segments. The store must first write the records of the
     /// source, whose row the same outcome deletes.
     FailedJobMove(FailedJobMove),
+    /// Resolved jobs leave a history segment. The store must delete them atomically with the
+    /// segment's new row.
+    ResolvedJobRemoval(ResolvedJobRemoval),
 }
 
 /// The key of one [`Row`](crate::Row) of the replicated state. Every put creates several keys, so a

@@ -52,6 +52,11 @@ with_earlier_features!(features {
     LongOrphans = 9,
     /// A reservation that would have ended during an outage gets one more period.
     OutageGrace = 9,
+    /// An unresolved failed job outlasts the disk budget, and has no period unless its queue sets
+    /// one. A resolved job leaves its retained segment.
+    LastingFailedJobs = 9,
+    /// A send resolves the failed jobs whose copies it stores.
+    ResolvingCopies = 9,
 });
 
 impl Feature {

@@ -32,6 +32,8 @@ pub struct Outcome {
     /// The number of deliveries that a cluster fault may have ended, and that therefore cost no
     /// attempt. It is used for metrics.
     pub excused_deliveries: u64,
+    /// The number of unresolved failed jobs that history had no room for. It is used for metrics.
+    pub discarded_failed_jobs: u64,
     /// Indexes that are no longer used. Freeing millions of entries takes a while, so the caller
     /// should do it on another thread.
     pub garbage: Vec<BTreeSet<(Timestamp, JobId)>>,
@@ -49,6 +51,7 @@ impl Outcome {
             removed_tubes,
             totals,
             excused_deliveries,
+            discarded_failed_jobs,
             garbage,
         } = next;
         self.events.extend(events);
@@ -60,6 +63,9 @@ impl Outcome {
         self.garbage.extend(garbage);
         self.totals = self.totals.plus(&totals);
         self.excused_deliveries = self.excused_deliveries.saturating_add(excused_deliveries);
+        self.discarded_failed_jobs = self
+            .discarded_failed_jobs
+            .saturating_add(discarded_failed_jobs);
     }
 }
 

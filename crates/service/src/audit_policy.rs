@@ -68,7 +68,7 @@ impl AuditPolicy {
                 ]),
                 CountSource::Progress,
             ),
-            Id::RetryFailedJobs | Id::DismissFailedJobs => {
+            Id::RetryFailedJobs | Id::DismissFailedJobs | Id::ResendMatches => {
                 if parse_json::<FailedJobSelection>(&raw.body).is_ok_and(|body| body.dry_run) {
                     return None;
                 }

@@ -22,6 +22,26 @@ pub(crate) fn request_id(
     Ok(Some(identify(cx, kind, header.as_bytes(), &key, content)))
 }
 
+/// Fails if the request has an `Idempotency-Key`, because `action` cannot honor one.
+pub(crate) fn refuse_key(cx: &Context<'_>, action: &str) -> Result<(), Problem> {
+    if !cx.raw.headers.contains_key(IDEMPOTENCY_KEY) {
+        return Ok(());
+    }
+    let detail = format!(
+        "{action} cannot recognize a repeated request: omit the Idempotency-Key, or send the message to a managed queue"
+    );
+    Err(Problem::malformed("Idempotency-Key", detail))
+}
+
+/// Returns a key that is the same for all callers, so that they send one copy of a message.
+pub(crate) fn shared_key(kind: &str, content: &[u8]) -> managed::IdempotencyKey {
+    managed::IdempotencyKey {
+        hash: hash(kind, content),
+        scoped_hash: None,
+        fingerprint: 0,
+    }
+}
+
 /// Identifies one item of a batch. With the key `k`, the item `msg_7` is the same as a request of
 /// its own that has the key `k-msg_7` and the content `msg_7`.
 pub(crate) fn item_id(

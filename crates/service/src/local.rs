@@ -248,8 +248,24 @@ impl LocalQueues {
         C::result(node.data_plane().submit(command).await).map_err(|error| match error {
             error if is_document => document_problem(error),
             CommandError::Refused(QueueError::TooMany) => self.queue_limit_problem(),
+            error @ CommandError::Refused(QueueError::StorageLow) => {
+                self.with_space_of_failed_jobs(command_problem(error))
+            }
             error => command_problem(error),
         })
+    }
+
+    /// Adds to the refusal of a job that failed jobs take the disk space, if they do.
+    pub(crate) fn with_space_of_failed_jobs(&self, problem: Problem) -> Problem {
+        let take_space = self.read_local(|replica| {
+            let machine = replica.machine;
+            machine.server().puts_refused && machine.notable_failed_job_bytes().is_some()
+        });
+        if take_space.unwrap_or(false) {
+            problem.with_remark("failed jobs take disk space, which `trellis queues dismiss` frees")
+        } else {
+            problem
+        }
     }
 
     /// Whether this node's routing table assigns the tube of a put or send to another group.
@@ -531,6 +547,11 @@ impl LocalQueues {
             })
         });
         result.ok_or_else(|| Problem::new(Code::NotServing, "the node is starting"))
+    }
+
+    /// The feature level that this node has applied.
+    pub(crate) fn feature_level(&self) -> Result<u32, Problem> {
+        self.read_local(|replica| replica.machine.feature_level())
     }
 
     /// The number of messages in all states of a queue or plain tube, as this node has applied

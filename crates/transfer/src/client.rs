@@ -1,7 +1,7 @@
 //! A blocking beanstalkd client with pipelining, for imports.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     io::{self, Read as _, Write as _},
     net::TcpStream,
@@ -28,6 +28,17 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for the server to close the connection after `quit`.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What distinguishes a server from another one at the same address.
+pub(crate) struct ServerIdentity {
+    /// The cluster ID of each shard. beanstalkd has none.
+    pub(crate) clusters: BTreeSet<String>,
+    /// Whether a shard may be missing from `clusters`.
+    pub(crate) is_partial: bool,
+    /// The number of jobs that it has ever had, if that is certain. beanstalkd forgets its count at
+    /// a restart, and a sharded cluster omits the shards that it has lost or cannot reach.
+    pub(crate) total_jobs: Option<u64>,
+}
 
 /// A connection to a beanstalkd server or a Trellis node.
 pub(crate) struct BeanstalkClient {
@@ -251,17 +262,26 @@ impl BeanstalkClient {
         Ok(())
     }
 
-    /// Returns whether the server has certainly never had a job. beanstalkd forgets its count at a
-    /// restart, and a sharded cluster omits the shards that it has lost or cannot reach.
-    pub(crate) fn has_never_had_jobs(&mut self) -> Result<bool, ServerError> {
+    pub(crate) fn identity(&mut self) -> Result<ServerIdentity, ServerError> {
         let stats = self.stats()?;
-        let is_sharded = stats.contains_key("trellis-silent-groups");
-        let counts_all = stats.contains_key("trellis-members") && !is_sharded;
-        Ok(counts_all && stats.get("total-jobs").is_some_and(|total| total == "0"))
+        let is_trellis = stats.contains_key("trellis-members");
+        let ids = stats.get("trellis-clusters").map_or("", |ids| ids);
+        let clusters: BTreeSet<_> = ids.split_whitespace().map(str::to_owned).collect();
+        let silent_shards = stats.get("trellis-silent-groups");
+        let total_jobs = match silent_shards {
+            None if is_trellis => stats.get("total-jobs").and_then(|total| total.parse().ok()),
+            _ => None,
+        };
+        Ok(ServerIdentity {
+            is_partial: (is_trellis && clusters.is_empty())
+                || silent_shards.is_some_and(|shards| !shards.is_empty()),
+            clusters,
+            total_jobs,
+        })
     }
 
     /// Returns whether the server counts no job, past or present. Unlike
-    /// [`Self::has_never_had_jobs`], this trusts any server's counts.
+    /// [`ServerIdentity::total_jobs`], this trusts any server's counts.
     pub(crate) fn counts_no_jobs(&mut self) -> Result<bool, ServerError> {
         let stats = self.stats()?;
         // After a restart, beanstalkd omits the jobs of its binlog from `total-jobs`.

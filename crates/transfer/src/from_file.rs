@@ -101,10 +101,8 @@ pub(crate) fn import(
         }
         Err(error) => return Err(Failure::new(Exit::Unreachable, error.to_string())),
     };
+    let clusters = resume::check_target(&mut target, args, &earlier_runs, skipped)?;
     let mut plan = || {
-        if skipped > 0 {
-            resume::check_target(&mut target, &args.to)?;
-        }
         if !has_queues {
             return Ok((None, Vec::new()));
         }
@@ -150,7 +148,8 @@ pub(crate) fn import(
     if may_repeat {
         accept_repetition(args)?;
     }
-    let progress_file = ProgressFile::open(args.progress.as_deref(), &description, true)?;
+    let mut progress_file = ProgressFile::open(args.progress.as_deref(), &description, true)?;
+    progress_file.add_clusters(clusters)?;
     let FileSource {
         jobs: mut all_jobs,
         damages,

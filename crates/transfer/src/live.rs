@@ -36,6 +36,7 @@ use crate::{
     job::{Job, PendingMove},
     progress_file::ProgressFile,
     report::{Verdict, job_count_text, print_dry_run},
+    resume,
     server_error::ServerError,
     sink::server::Target,
     source::server::{JobCounts, Source, SourceTube},
@@ -68,6 +69,13 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
         }
     }
     let omits_tubes = !args.tubes.is_empty() || checks::warn_of_hidden_tubes(from);
+    let description = format!("import from {from} to {}", args.to);
+    let earlier_runs = ProgressFile::peek(args.progress.as_deref(), &description)?;
+    let clusters = match &mut target {
+        Ok(target) => resume::check_target(target, args, &earlier_runs, 0)?,
+        Err(_) => BTreeSet::new(),
+    };
+    drop(earlier_runs);
     let mut warnings = match &target {
         Ok(target) => checks::find_risks(&mut source, target, &args.to),
         Err(_) => Vec::new(),
@@ -80,13 +88,12 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     risks.harmless.iter().for_each(|risk| warn(risk));
     accept_loss(&risks.losses, &args.confirm)?;
     warnings.extend(risks.harmless.into_iter().chain(risks.losses));
-    let description = format!("import from {from} to {}", args.to);
     if args.confirm.dry_run {
-        ProgressFile::peek(args.progress.as_deref(), &description)?;
         return dry_run(args, &tubes, &warnings, &mut source, target);
     }
     let target = target.map_err(ServerError::into_failure)?;
-    let progress_file = ProgressFile::open(args.progress.as_deref(), &description, false)?;
+    let mut progress_file = ProgressFile::open(args.progress.as_deref(), &description, false)?;
+    progress_file.add_clusters(clusters)?;
     let mut import = LiveImport {
         args,
         from,

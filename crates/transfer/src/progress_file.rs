@@ -4,6 +4,7 @@
 //! and the target. In the other lines, `OLD` is a job's ID in the source and `NEW` its ID in the
 //! target:
 //!
+//! - `cluster ID …`: the target's cluster IDs, one for each shard. beanstalkd has none.
 //! - `try OLD@TUBE …`: these jobs are about to be put. The line is synced first, so no copy can
 //!   exist without a record.
 //! - `crc OLD=CRC …`: the checksums of their bodies, if the source is a file.
@@ -34,6 +35,8 @@ pub(crate) type PossibleDuplicates = BTreeMap<JobId, (TubeName, Option<JobId>)>;
 #[derive(Debug, Default)]
 pub(crate) struct ProgressFile {
     file: Option<(File, PathBuf)>,
+    /// The cluster IDs that the target had in earlier runs.
+    clusters: BTreeSet<String>,
     /// The jobs of the current batch that the target has not acknowledged. They may or may not have
     /// been inserted.
     unconfirmed: Vec<(JobId, TubeName)>,
@@ -183,6 +186,7 @@ impl ProgressFile {
     fn apply_line(&mut self, line: &str) -> Option<()> {
         let mut tokens = line.split(' ');
         match tokens.next()? {
+            "cluster" => self.clusters.extend(tokens.map(str::to_owned)),
             "try" => {
                 self.batch_open = true;
                 for token in tokens {
@@ -262,6 +266,20 @@ impl ProgressFile {
         self.batch_open = false;
         self.unconfirmed.clear();
         self.pending_moves.clear();
+    }
+
+    pub(crate) fn clusters(&self) -> &BTreeSet<String> {
+        &self.clusters
+    }
+
+    /// Records the target's cluster IDs, unless the file has them all.
+    pub(crate) fn add_clusters(&mut self, ids: BTreeSet<String>) -> Result<(), Failure> {
+        if ids.is_subset(&self.clusters) {
+            return Ok(());
+        }
+        let line = Vec::from_iter(ids.iter().map(String::as_str)).join(" ");
+        self.clusters.extend(ids);
+        self.write(&format!("cluster {line}\n"), true)
     }
 
     pub(crate) fn is_unfinished(&self, queue: &TubeName) -> bool {

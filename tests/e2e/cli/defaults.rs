@@ -214,10 +214,12 @@ fn a_tube_delivers_as_before_unless_it_gets_a_retry_setting() {
 }
 
 #[test]
-fn a_longer_history_keeps_the_period_of_failed_jobs() {
+fn a_conversion_sets_no_period_for_failed_jobs_and_another_history_keeps_one() {
     let shell = Shell::new();
     shell.ok("tubes convert mail");
-    shell.ok("queues set mail --history 2d");
+    assert!(shell.get("mail")["settings"]["failed_history_s"].is_null());
+    shell.ok("queues set mail --failed-history 7d");
+    shell.ok("queues set mail --history 2h");
     shell
         .apply_text("[[queues.consumers]]\nqueue = 'mail'\nhistory = '3d'")
         .expect_exit(0, "1 changed");

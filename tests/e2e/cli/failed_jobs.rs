@@ -97,9 +97,8 @@ fn the_list_of_failed_jobs_points_to_dead_letters_and_skips_healthy_queues() {
 #[test]
 fn expired_failed_jobs_are_shown_until_they_are_dismissed() {
     let shell = with_failed_jobs(Shell::new(), 2);
-    assert_eq!(shell.get("mail")["settings"]["failed_history_s"], 604_800);
-    shell.prints("tubes convert mail --history 2h", "-> same as history_s");
-    shell.prints("tubes convert new --history 2h", "same as history_s");
+    shell.prints("queues set mail --failed-history 7d", "unlimited -> 604800");
+    shell.prints("queues set mail --failed-history unlimited", "-> unlimited");
     assert!(shell.get("mail")["settings"]["failed_history_s"].is_null());
     shell.ok("queues set mail --history off --yes");
     shell.prints("queues stats mail", "expired failed jobs: 2");

@@ -325,25 +325,28 @@ fn a_progress_file_hides_no_jobs_of_another_source_or_from_a_new_target() {
     let new_address = other.cluster.address(0).to_string();
     let progress = fs::read_to_string(target.path("progress")).expect("the progress file");
     let moved = progress.replace(&old_address, &new_address);
-    fs::write(other.path("progress"), moved).expect("a file");
     let to_other = import.replace(&old_address, &new_address);
-    other
-        .ok(&format!("{to_other} --dry-run"))
-        .expect_exit(0, "belongs to another target")
-        .expect_exit(0, "empty queues: unused\n");
-    let dry_run = other.ok(&format!("{to_other} --jobs-only --dry-run --json"));
-    assert!(
-        dry_run
-            .json()
-            .to_string()
-            .contains("belongs to another target")
-    );
+    // A file of 0.9.0 names no cluster, so only the target's count of jobs can disprove it.
+    let without_cluster = |text: &str| -> String {
+        let lines = text.split_inclusive('\n');
+        lines.filter(|line| !line.starts_with("cluster ")).collect()
+    };
+    fs::write(other.path("progress"), without_cluster(&moved)).expect("a file");
     other
         .run(&to_other, "")
-        .expect_exit(64, "belongs to another target");
+        .expect_exit(64, "never had that many");
+    fs::write(target.path("progress"), without_cluster(&progress)).expect("a file");
+    target.ok(&import).expect_exit(0, "names no cluster");
 
     other.ok("queues create q");
     other.ok("queues send q 3");
+    other.ok("queues send q 4");
+    fs::write(other.path("progress"), moved).expect("a file");
+    for flags in ["", "--dry-run"] {
+        other
+            .run(&format!("{to_other} {flags}"), "")
+            .expect_exit(64, "is another cluster");
+    }
     other.ok(&format!(
         "backup save {} --force",
         source.path("backup").display()

@@ -31,7 +31,7 @@ impl ClientError {
         self.code() == Some(code)
     }
 
-    pub(crate) fn field(&self) -> Option<&str> {
+    pub fn field(&self) -> Option<&str> {
         self.problem.as_ref()?.field()
     }
 

@@ -49,8 +49,7 @@ pub(crate) fn setting_change(name: &str, old: &Value, new: &Value) -> String {
 /// Formats the value of the setting `name`. `max_retries none` would read as no retries.
 pub fn setting_text(name: &str, value: &Value) -> String {
     match (name, value) {
-        ("failed_history_s", Value::Null) => "same as history_s".to_owned(),
-        ("max_retries", Value::Null) => "unlimited".to_owned(),
+        ("max_retries" | "failed_history_s", Value::Null) => "unlimited".to_owned(),
         _ => value_text(value),
     }
 }

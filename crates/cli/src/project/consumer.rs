@@ -145,7 +145,7 @@ fn normalize_setting(key: &str, value: Value) -> Result<Value, String> {
     let value = match value {
         // A null `history_s` deletes the history, so `unlimited` must not become null as it does
         // below.
-        Value::String(text) if key == "history_s" || key == "failed_history_s" => {
+        Value::String(text) if key == "history_s" => {
             json!(units::history(&text).map_err(with_key)?)
         }
         Value::String(text) if key == "history_bytes" => {

@@ -24,9 +24,6 @@ use crate::{
     slips::check_new_names,
 };
 
-const HISTORY: &str = "history_s";
-const FAILED_HISTORY: &str = "failed_history_s";
-
 /// Validates the change of each queue, including dead-letter queues that the file only mentions.
 /// Returns the steps in the order in which to apply them, and warnings about messages that they
 /// discard.
@@ -166,13 +163,9 @@ fn proposed_change(project: &Project, step: &Step) -> Result<ProposedChange, Cli
     // Converting a queue for SQS changes settings that the request omits, so then all the file's
     // settings are sent.
     let sends_all = step.settings.contains_key("sqs");
-    // The two periods are sent together, because shortening the first resets the second.
-    let is_period = |key: &str| key == HISTORY || key == FAILED_HISTORY;
-    let sends_periods = step.settings.keys().any(|key| is_period(key));
     settings.retain(|key, _| {
         step.settings.contains_key(key)
             || (sends_all && key != CONSUMER)
-            || (sends_periods && is_period(key))
             // If the file chooses `drop`, a change that starts dropping needs no confirmation.
             || key == "exhausted"
     });

@@ -362,6 +362,10 @@ pub struct RetryArgs {
     pub(super) subset: SubsetArgs,
     #[command(flatten)]
     pub(super) period: PeriodArgs,
+    /// Also retry the unchecked failed jobs, for which Trellis cannot tell whether they have run
+    /// again. --yes alone skips them, and exits with 1.
+    #[arg(long)]
+    pub(super) force: bool,
     #[command(flatten)]
     pub(super) confirm: ConfirmArgs,
     #[command(flatten)]
@@ -594,6 +598,10 @@ pub struct ResendArgs {
     pub(super) state: Option<String>,
     #[command(flatten)]
     pub(super) conditions: MatchArgs,
+    /// With --state, also send the unchecked jobs, for which Trellis cannot tell whether they have
+    /// run again. --yes alone skips them, and exits with 1.
+    #[arg(long, requires = "state", conflicts_with = "id")]
+    pub(super) force: bool,
     /// Key that identifies this request, so that a retry sends no second copy.
     #[arg(long, value_name = "KEY", conflicts_with = "state")]
     pub(super) idempotency_key: Option<String>,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use trellis_api::{
     Code, Operation as _,
-    conversion::{FAILED_HISTORY_DEFAULT_S, HISTORY_DEFAULT_S},
+    conversion::{FAILED_HISTORY_FALLBACK_S, HISTORY_DEFAULT_S},
     queues::{ProposedChange, Queue},
     routes::DeleteQueue,
     settings::{ChangedSettings, Settings},
@@ -86,10 +86,10 @@ pub(super) fn convert(
 ) -> Result<(), Failure> {
     let client = common.connect()?;
     let like_a_tube = || SettingsArgs::like_a_tube(history_s.unwrap_or(HISTORY_DEFAULT_S));
-    // A period that the user has chosen applies to failed jobs too.
-    let failed_history = match history_s {
+    // Where failed jobs need a period, one that the user has chosen applies to them too.
+    let fallback = match history_s {
         Some(_) => None,
-        None => Some(FAILED_HISTORY_DEFAULT_S),
+        None => Some(FAILED_HISTORY_FALLBACK_S),
     };
     let QueuePattern::Prefix(prefix) = QueuePattern::new(pattern) else {
         let current = client.settings(pattern)?;
@@ -98,7 +98,7 @@ pub(super) fn convert(
             None => like_a_tube(),
         };
         if current.is_none_or(|current| current.history_s.is_none()) {
-            settings = settings.with_failed_history(failed_history);
+            settings = settings.with_failed_history_fallback(fallback);
         }
         return set(pattern, &settings, confirm, common);
     };
@@ -118,7 +118,7 @@ pub(super) fn convert(
         ));
         return Ok(());
     }
-    let settings = like_a_tube().with_failed_history(failed_history);
+    let settings = like_a_tube().with_failed_history_fallback(fallback);
     let plan = Plan::check(&client, &names, &settings, Mode::Create)?;
     if !confirm.dry_run {
         confirmed(&format!("convert {}", names.join(", ")), confirm)?;
@@ -198,16 +198,6 @@ impl PlannedQueue {
                 None => compare(name, old, new),
             }
         }
-        // A shorter history also shortens the period of failed jobs. A new queue shows this period
-        // if it has no retry limit, because a conversion otherwise keeps failed jobs for a week.
-        let is_relevant = !is_new || self.changes.max_retries == Some(None);
-        if is_relevant
-            && self.changes.history_s.is_some()
-            && self.changes.failed_history_s.is_none()
-        {
-            let name = "failed_history_s";
-            compare(name, &before[name], &json!(self.impact.settings)[name]);
-        }
         if self.changes.sqs.is_some() && before[SQS].is_null() {
             changes.insert(0, "for SQS clients".to_owned());
         }
@@ -260,8 +250,8 @@ impl<'a> Plan<'a> {
                 return Err(already_exists_error(name));
             }
             let current = existing.as_ref().and_then(|queue| queue.settings.as_ref());
-            let changes = args.changes_from(&change.settings, current);
-            let initial = if only_new || !before.is_null() {
+            let mut changes = args.changes_from(&change.settings, current);
+            let mut initial = if only_new || !before.is_null() {
                 changes.clone()
             } else {
                 defaults::for_tube(&changes, existing.is_some())
@@ -271,6 +261,12 @@ impl<'a> Plan<'a> {
                 consumer: None,
             };
             let impact = preview(client, name, &proposed, dry_run)?;
+            if impact.expires_failed_jobs_with_history
+                && let Some(period) = args.failed_history_fallback
+            {
+                changes.failed_history_s = Some(Some(period));
+                initial.failed_history_s = Some(Some(period));
+            }
             planned.insert(name.clone(), change.settings.dead_letter_queue.clone());
             queues.push(PlannedQueue {
                 name: name.clone(),

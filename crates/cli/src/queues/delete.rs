@@ -2,7 +2,7 @@
 
 use trellis_api::{
     Code, Operation as _,
-    queues::Queue,
+    queues::{FAILED_JOBS_FIELD, Queue},
     routes::{CountSchedules, DeleteQueue, SelectMessages, ShowQueue},
     schedules::QueueSchedules,
 };
@@ -11,7 +11,7 @@ use trellis_types::TubeName;
 use super::{bulk::select_all, overview::backlog, patterns::all_queues};
 use crate::{
     args::ApiArgs,
-    client::{Client, ClientError, queue_name},
+    client::{Client, queue_name},
     confirm::{ConfirmArgs, confirmed, warn},
     exit::{Exit, Failure},
     output::{failed_job_count, message_count, print},
@@ -52,14 +52,40 @@ impl Deletion {
 
     /// Deletes the queue, and returns the number of its messages.
     pub(crate) fn execute(self, client: &Client, confirm: &ConfirmArgs) -> Result<u64, Failure> {
-        match self.selection {
-            None => client
-                .call(&DeleteQueue::request(self.name, ()))
-                .map(|_| 0)
-                .map_err(ClientError::into_write_failure),
-            Some(selection) => {
-                let retries = if confirm.yes { RETRIES_MAX } else { 0 };
-                delete_with_messages(client, &self.name, selection, backlog(&self.queue), retries)
+        // Jobs that have failed since the question must not go unnoticed.
+        let with_failed_jobs = confirm.yes || self.queue.failed_jobs > 0;
+        let mut retries = if confirm.yes { RETRIES_MAX } else { 0 };
+        let mut messages = backlog(&self.queue);
+        let mut delete = DeleteQueue::request(self.name.clone(), ());
+        delete.query.selection = self.selection;
+        loop {
+            let Err(error) = client.call(&delete) else {
+                return Ok(messages);
+            };
+            if let Some(rest) = error.selection() {
+                // A large queue takes several requests.
+                delete.query.selection = Some(rest.to_owned());
+            } else if error.field() == Some(FAILED_JOBS_FIELD) {
+                if !with_failed_jobs {
+                    let reason = format!(
+                        "jobs of {} have failed meanwhile, so nothing was deleted",
+                        self.name
+                    );
+                    return Err(Failure::new(Exit::Failed, reason));
+                }
+                // Only a node that asks for this parameter knows it.
+                delete.query.failed_jobs = true;
+            } else if error.has_code(Code::NotEmpty)
+                && delete.query.selection.is_some()
+                && retries > 0
+            {
+                // A message has arrived after the selection.
+                retries -= 1;
+                delete.query.selection = Some(select(client, &self.name)?);
+                let queue = client.queue(self.name.as_str())?;
+                messages = queue.as_ref().map_or(0, backlog).max(messages);
+            } else {
+                return Err(error.into_write_failure());
             }
         }
     }
@@ -146,37 +172,4 @@ fn check_deletable(client: &Client, queue: &Queue) -> Result<(), Failure> {
 fn select(client: &Client, name: &TubeName) -> Result<String, Failure> {
     let select = SelectMessages::request(name.clone(), select_all(None));
     Ok(client.call(&select)?.parse()?.selection)
-}
-
-/// Deletes a queue with the selected messages, and returns their number. If new messages arrive, it
-/// selects again up to `retries` times.
-fn delete_with_messages(
-    client: &Client,
-    name: &TubeName,
-    selection: String,
-    mut messages: u64,
-    mut retries: u64,
-) -> Result<u64, Failure> {
-    let mut delete = DeleteQueue::request(name.clone(), ());
-    delete.query.selection = Some(selection);
-    loop {
-        let error = loop {
-            let Err(error) = client.call(&delete) else {
-                return Ok(messages);
-            };
-            match error.selection() {
-                // A large queue takes several requests.
-                Some(rest) => delete.query.selection = Some(rest.to_owned()),
-                None => break error,
-            }
-        };
-        // `not_empty` means that a message arrived after the selection.
-        if !error.has_code(Code::NotEmpty) || retries == 0 {
-            return Err(error.into_write_failure());
-        }
-        retries -= 1;
-        delete.query.selection = Some(select(client, name)?);
-        let queue = client.queue(name.as_str())?;
-        messages = queue.as_ref().map_or(0, backlog).max(messages);
-    }
 }

@@ -1,4 +1,5 @@
-//! Retries or dismisses failed jobs. The service decides which of them still need a retry.
+//! Retries or dismisses failed jobs, and resends other finished messages. The service decides which
+//! of them still need a copy.
 //!
 //! Each command first counts the jobs in a dry run, for the user to confirm. The real run starts
 //! from a cursor that the dry run returned, which excludes the jobs that have failed since.
@@ -6,40 +7,60 @@
 use std::collections::BTreeSet;
 
 use trellis_api::{
-    Operation as _,
+    Code, Operation as _,
+    exit::ExitOutcome,
     failed_jobs::{FailedJobProgress, FailedJobSelection, IDS_MAX, PAGE_JOBS_MAX},
     fields::message_id,
     history::SearchQuery,
     job::is_name_for,
-    routes::{DismissFailedJobs, RetryFailedJobs},
+    phrases::KEY_LIMIT,
+    resend::ResendQuery,
+    routes::{DismissFailedJobs, ResendMatches, RetryFailedJobs},
 };
 use trellis_types::{JobId, QueuePattern, TubeName};
 
 use super::{
     bulk::partial_failure,
-    copies::{FullKeys, is_key_full},
+    full_keys::FullKeys,
     hints::suggest_names,
     keys::read_full_keys,
     oldest_failed::OldestJobs,
     patterns::{Scope, change_each, read_each},
-    search::read_page,
+    search::read_coverage,
     tally::Tally,
 };
 use crate::{
     args::CommonArgs,
     client::{Client, ClientError},
-    confirm::{ConfirmArgs, accepts_risk, confirmed},
+    confirm::{ConfirmArgs, accepts_risk, confirmed, warn},
     exit::{Exit, Failure},
-    output::{failed_job_count, job_count, one_line},
+    output::{failed_job_count, job_count, message_count, notice, one_line},
 };
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Verb {
     Retry,
     Dismiss,
+    /// Sends the messages again that have finished with this outcome.
+    Resend(ExitOutcome),
 }
 
 impl Verb {
+    fn scope(self) -> Scope<'static> {
+        match self {
+            Self::Retry | Self::Dismiss => Scope::FailedJobs,
+            Self::Resend(_) => Scope::History,
+        }
+    }
+
+    /// Formats a number of the jobs that it acts on.
+    fn count(self, jobs: u64) -> String {
+        match self {
+            Self::Retry | Self::Dismiss => failed_job_count(jobs),
+            Self::Resend(_) => message_count(jobs),
+        }
+    }
+
     fn call(
         self,
         client: &Client,
@@ -51,12 +72,51 @@ impl Verb {
         let response = match self {
             Self::Retry => client.call(&RetryFailedJobs::request(path, body)),
             Self::Dismiss => client.call(&DismissFailedJobs::request(path, body)),
+            Self::Resend(outcome) => {
+                let state = Some(outcome);
+                let request = ResendMatches::request(path, body).with_query(ResendQuery { state });
+                client.call(&request).map_err(explain_missing_route)
+            }
         };
         Ok(response?.parse()?)
     }
 }
 
-/// A retry or dismissal whose jobs have been counted in a dry run, but not yet changed.
+fn explain_missing_route(error: ClientError) -> ClientError {
+    if error.has_code(Code::RouteNotFound) {
+        let reason = "`resend --state` needs upgraded nodes; see `trellis status`";
+        Failure::new(Exit::Failed, reason).into()
+    } else {
+        error
+    }
+}
+
+/// The jobs that a plan has left out although the user wanted them.
+#[derive(Default)]
+pub(super) struct Omitted {
+    full_keys: FullKeys,
+    /// The number of jobs that may have run again, unless the user has declined them.
+    unchecked: u64,
+}
+
+impl Omitted {
+    pub(super) fn require_none(self) -> Result<(), Failure> {
+        self.full_keys.require_none()?;
+        if self.unchecked == 0 {
+            return Ok(());
+        }
+        Err(Failure::new(Exit::Failed, force_advice(self.unchecked)))
+    }
+}
+
+fn force_advice(unchecked: u64) -> String {
+    format!(
+        "{} may have run since; pass --force to include unchecked jobs",
+        job_count(unchecked)
+    )
+}
+
+/// An action whose jobs have been counted in a dry run, but not yet changed.
 pub(super) struct Plan<'a> {
     client: &'a Client,
     verb: Verb,
@@ -102,7 +162,7 @@ impl<'a> Plan<'a> {
             needs_confirmation: limit.is_none(),
         };
         let mut left = limit.map(|limit| limit as usize);
-        read_each(client, pattern, Scope::FailedJobs, |queue| {
+        read_each(client, pattern, verb.scope(), |queue| {
             let ids = left
                 .as_mut()
                 .map(|left| oldest_ids(client, verb, queue, query, left, &mut plan.full_keys))
@@ -113,8 +173,10 @@ impl<'a> Plan<'a> {
             if !QueuePattern::new(pattern).is_prefix() {
                 require_history(client, pattern)?;
             }
-            let has_skipped =
-                |part: &Part| part.expected.tally.past_deadline + part.expected.tally.not_kept > 0;
+            let has_skipped = |part: &Part| {
+                let tally = part.expected.tally;
+                tally.past_deadline + tally.not_kept + tally.already_resent > 0
+            };
             if plan.full_keys.is_empty() && !plan.parts.iter().any(has_skipped) {
                 suggest_names(
                     client,
@@ -199,7 +261,7 @@ impl<'a> Plan<'a> {
     ) -> Result<(), ClientError> {
         loop {
             let page = match self.verb.call(self.client, queue, &selection) {
-                Err(error) if is_key_full(&error) => {
+                Err(error) if error.field() == Some(KEY_LIMIT) => {
                     progress.full_keys.add_error(queue, error);
                     return Ok(());
                 }
@@ -210,7 +272,7 @@ impl<'a> Plan<'a> {
             }
             progress.tally.add(Tally {
                 done: page.done,
-                already_resent: 0,
+                already_resent: page.already_resent,
                 not_kept: page.without_body,
                 superseded: page.superseded,
                 unchecked: page.unchecked,
@@ -225,27 +287,43 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Asks for confirmation if necessary, and executes the plan. A dry run changes nothing, and
-    /// returns the counts that are expected with `--yes`. The caller reports the counts first, and
-    /// then fails if there were full keys.
-    pub(super) fn run(&self, confirm: &ConfirmArgs) -> Result<(Tally, FullKeys), Failure> {
+    /// Asks for confirmation if necessary, and executes the plan. `force` includes the jobs that
+    /// may have run again. A dry run changes nothing, and returns the counts that are expected with
+    /// `--yes`. The caller reports the counts first, and then fails if jobs were omitted.
+    pub(super) fn run(
+        &self,
+        force: bool,
+        confirm: &ConfirmArgs,
+    ) -> Result<(Tally, Omitted), Failure> {
         let mut expected = Tally::default();
         self.parts
             .iter()
             .for_each(|part| expected.add(part.expected.tally));
 
-        let force = expected.unchecked > 0 && self.accepts_unchecked(expected, confirm)?;
+        let mut answer = None;
+        if expected.unchecked > 0 {
+            let risk = self.describe_risk(expected.unchecked);
+            if force {
+                warn(&risk);
+            } else {
+                let all = self.describe(&self.verb.count(expected.done + expected.unchecked));
+                let question = format!("{all}, including {} unchecked", expected.unchecked);
+                answer = accepts_risk(&risk, &question, confirm);
+            }
+        }
+        let force = force || answer == Some(true);
         if force {
             expected.done += std::mem::take(&mut expected.unchecked);
         }
         if confirm.dry_run {
-            return Ok((expected, FullKeys::default()));
+            if expected.unchecked > 0 {
+                notice(&force_advice(expected.unchecked));
+            }
+            return Ok((expected, Omitted::default()));
         }
-        // `unchecked` counts the failed jobs that may already have run again. If the user has
-        // declined to retry those, ask whether to retry the other jobs.
-        let has_declined = expected.unchecked > 0;
-        if expected.done > 0 && !force && (self.needs_confirmation || has_declined) {
-            confirmed(&self.describe(&failed_job_count(expected.done)), confirm)?;
+        // If the user has declined the unchecked jobs, ask whether to send the other ones.
+        if expected.done > 0 && answer.map_or(self.needs_confirmation, |accepts| !accepts) {
+            confirmed(&self.describe(&self.verb.count(expected.done)), confirm)?;
         }
         let mut progress = Progress {
             full_keys: self.full_keys.clone(),
@@ -259,7 +337,14 @@ impl<'a> Plan<'a> {
                     .map_err(|error| partial_failure(error, progress.tally.done, expected.done))
             },
         )?;
-        Ok((progress.tally, progress.full_keys))
+        let omitted = Omitted {
+            full_keys: progress.full_keys,
+            unchecked: match answer {
+                Some(false) => 0,
+                _ => progress.tally.unchecked,
+            },
+        };
+        Ok((progress.tally, omitted))
     }
 
     fn run_part(
@@ -274,31 +359,24 @@ impl<'a> Plan<'a> {
         }
         let selection = FailedJobSelection {
             dry_run: false,
-            force: force && part.expected.tally.unchecked > 0,
+            force,
             cursor: part.expected.start.clone(),
             ..part.selection.clone()
         };
         self.follow_pages(&part.queue, selection, progress)
     }
 
-    fn accepts_unchecked(&self, expected: Tally, confirm: &ConfirmArgs) -> Result<bool, Failure> {
+    fn describe_risk(&self, unchecked: u64) -> String {
         let reasons: BTreeSet<_> = self
             .parts
             .iter()
             .flat_map(|part| &part.expected.unchecked_reasons)
             .map(|reason| one_line(reason))
             .collect();
-        let (jobs, reasons) = (
-            failed_job_count(expected.unchecked),
-            Vec::from_iter(reasons).join("; "),
-        );
-        let risk =
-            format!("cannot check {jobs} for a later run, so a retry may repeat work: {reasons}");
-        let action = self.describe(&failed_job_count(expected.done + expected.unchecked));
-        accepts_risk(
-            &risk,
-            &format!("{action}, including {} unchecked", expected.unchecked),
-            confirm,
+        format!(
+            "cannot check {} for a later run, so a retry may repeat work: {}",
+            self.verb.count(unchecked),
+            Vec::from_iter(reasons).join("; ")
         )
     }
 
@@ -319,11 +397,12 @@ impl<'a> Plan<'a> {
     }
 
     fn describe(&self, jobs: &str) -> String {
-        let verb = match self.verb {
-            Verb::Retry => "retry",
-            Verb::Dismiss => "dismiss",
-        };
-        format!("{verb} {jobs} of {}", self.queues())
+        let queues = self.queues();
+        match self.verb {
+            Verb::Retry => format!("retry {jobs} of {queues}"),
+            Verb::Dismiss => format!("dismiss {jobs} of {queues}"),
+            Verb::Resend(_) => format!("send {jobs} of {queues} again"),
+        }
     }
 
     /// Prints the result of [`Self::run`].
@@ -331,7 +410,9 @@ impl<'a> Plan<'a> {
         let jobs = job_count(tally.done);
         match self.verb {
             _ if confirm.dry_run => tally.print_dry_run(self.client, &self.describe(&jobs), common),
-            Verb::Retry => tally.print(self.client, &format!("retried: {jobs}"), common),
+            Verb::Retry | Verb::Resend(_) => {
+                tally.print(self.client, &format!("retried: {jobs}"), common)
+            }
             Verb::Dismiss => tally.print(self.client, &format!("dismissed: {jobs}"), common),
         }
     }
@@ -384,7 +465,9 @@ fn oldest_ids(
 ) -> Result<BTreeSet<JobId>, ClientError> {
     let mut oldest = match verb {
         _ if *left == 0 => return Ok(BTreeSet::new()),
-        Verb::Retry => OldestJobs::to_retry(*left, read_full_keys(client, queue)?),
+        Verb::Retry | Verb::Resend(_) => {
+            OldestJobs::to_retry(*left, read_full_keys(client, queue)?)
+        }
         Verb::Dismiss => OldestJobs::to_dismiss(*left),
     };
     let mut selection = dry_run(query);
@@ -407,9 +490,7 @@ fn oldest_ids(
 
 /// Fails for a queue without history, where "0 jobs" would suggest that none has failed.
 fn require_history(client: &Client, queue: &str) -> Result<(), Failure> {
-    let mut query = SearchQuery::default();
-    query.list.limit = Some(1);
-    let history = read_page(client, queue, &query)?.history;
+    let history = read_coverage(client, queue)?;
     match history.complete_since {
         Some(_) => Ok(()),
         None => Err(Failure::new(Exit::Failed, history.summary)),

@@ -8,7 +8,7 @@ use trellis_api::{
 };
 use trellis_types::{JobId, TubeName};
 
-use super::copies::FullKeys;
+use super::full_keys::FullKeys;
 
 /// The oldest failed jobs of one queue. Jobs that cannot be retried do not count toward the limit,
 /// or each run with `--limit` would select only those again.

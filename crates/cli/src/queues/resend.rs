@@ -2,25 +2,21 @@
 
 use serde_json::json;
 use trellis_api::{
-    exit::Resolution, failed_jobs::DEADLINE_ADVICE, fields::parse_id, history::SearchQuery,
-    job::is_name_for,
+    Operation as _, exit::Resolution, failed_jobs::DEADLINE_ADVICE, fields::parse_id,
+    history::SearchQuery, routes::ResendMessage,
 };
 use trellis_types::TubeName;
 
 use super::{
     args::ResendArgs,
-    bulk::partial_failure,
-    copies::{FullKeys, Originals, has_body, send_copy},
     failed_jobs::{Plan, Verb},
-    hints::suggest_names,
     job_ids::locate,
-    patterns::{Scope, change_each, read_each},
-    search::for_each_match,
+    patterns::{Scope, read_each},
+    search::{for_each_match, read_coverage},
     tally::Tally,
 };
 use crate::{
     client::{Client, ClientError},
-    confirm::confirmed,
     exit::{Exit, Failure},
     output::{message_count, notice, print},
 };
@@ -30,11 +26,7 @@ pub(super) fn resend(args: &ResendArgs) -> Result<(), Failure> {
     let client = args.common.connect()?;
     if args.id.is_none() {
         let query = args.conditions.query(args.state.as_deref())?;
-        if query.only_failed {
-            resend_failed(&client, &query, args)?;
-        } else {
-            resend_matching(&client, &query, args)?;
-        }
+        resend_matching(&client, &query, args)?;
         if !args.confirm.dry_run {
             client.require_all_shards()?;
         }
@@ -45,7 +37,11 @@ pub(super) fn resend(args: &ResendArgs) -> Result<(), Failure> {
     if args.confirm.dry_run {
         return preview(&client, &queue, id, args);
     }
-    let response = send_copy(&client, &queue, id, args.idempotency_key.clone())?;
+    // With an idempotency key, the client can fail over without sending two copies.
+    let key = args.idempotency_key.clone();
+    let key = key.unwrap_or_else(|| format!("resend-{:032x}", rand::random::<u128>()));
+    let request = ResendMessage::request((queue, id.clone()), ());
+    let response = client.call_with_key(&request, Some(&key))?;
     args.common.print(&response, |sent| {
         let copies = sent.messages.into_iter().filter_map(|message| message.id);
         copies
@@ -62,7 +58,7 @@ fn preview(client: &Client, queue: &TubeName, id: &str, args: &ResendArgs) -> Re
     let mut is_kept = false;
     let mut is_past_deadline = false;
     for_each_match(client, queue.as_str(), query, |message| {
-        is_kept |= has_body(&message);
+        is_kept |= message.finished.is_some_and(|exit| exit.has_body);
         is_past_deadline |= message.past_deadline;
     })?;
     if is_past_deadline {
@@ -83,73 +79,27 @@ fn preview(client: &Client, queue: &TubeName, id: &str, args: &ResendArgs) -> Re
     Ok(())
 }
 
-fn resend_failed(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Result<(), Failure> {
-    let plan = Plan::matching(client, Verb::Retry, &args.queue, query, None)?;
-    // Scripts read `already_resent` from the output. The service skips retried jobs without
-    // counting them, so count them here.
-    let mut already_resent = 0;
+fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Result<(), Failure> {
+    let verb = query.outcome.map_or(Verb::Retry, Verb::Resend);
+    let plan = Plan::matching(client, verb, &args.queue, query, None)?;
+    let mut retried = 0;
     read_each(client, &args.queue, Scope::History, |queue| {
+        if !query.only_failed {
+            notice(&read_coverage(client, queue.as_str())?.summary);
+            return Ok(());
+        }
+        // Scripts read `already_resent` from the output, but a retry does not count the jobs that
+        // were resolved before it.
         for_each_match(client, queue.as_str(), query.clone(), |message| {
             let resolution = message.finished.and_then(|exit| exit.resolution);
-            already_resent += u64::from(resolution == Some(Resolution::Retried));
+            retried += u64::from(resolution == Some(Resolution::Retried));
         })
+        .map(drop)
     })?;
-    let (mut tally, full_keys) = plan.run(&args.confirm)?;
-    tally.already_resent += already_resent;
+    let (mut tally, omitted) = plan.run(args.force, &args.confirm)?;
+    tally.already_resent += retried;
     report(client, tally, &plan.queues(), args);
-    full_keys.require_none()
-}
-
-fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Result<(), Failure> {
-    let found = read_each(client, &args.queue, Scope::History, |queue| {
-        Originals::find(client, queue, query)
-    })?;
-    let (mut tally, mut total, mut names) = (Tally::default(), 0, Vec::new());
-    for (
-        queue,
-        Originals {
-            jobs,
-            skipped,
-            history,
-        },
-    ) in &found
-    {
-        if history.complete_since.is_some() {
-            notice(&history.summary);
-        } else if queue.as_str() == args.queue {
-            return Err(Failure::new(Exit::Failed, &history.summary));
-        }
-        tally.add(*skipped);
-        total += jobs.len() as u64;
-        names.extend((!jobs.is_empty()).then_some(queue.as_str()));
-    }
-    if total == 0 {
-        suggest_names(
-            client,
-            &args.queue,
-            query.list.filter.name.as_deref(),
-            is_name_for,
-        );
-        names.push(&args.queue);
-    }
-    let queues = names.join(", ");
-    let mut full_keys = FullKeys::default();
-    if args.confirm.dry_run {
-        tally.done = total;
-    } else if total > 0 {
-        confirmed(&describe(total, &queues), &args.confirm)?;
-        change_each(
-            &found,
-            |(queue, _)| queue.as_str(),
-            |(queue, originals)| {
-                originals
-                    .send(client, queue, &mut tally, &mut full_keys)
-                    .map_err(|error| partial_failure(error, tally.done, total))
-            },
-        )?;
-    }
-    report(client, tally, &queues, args);
-    full_keys.require_none()
+    omitted.require_none()
 }
 
 fn describe(count: u64, queues: &str) -> String {

@@ -29,6 +29,7 @@ pub(super) fn retry(args: &RetryArgs) -> Result<(), Failure> {
         include_scheduled,
         subset,
         period,
+        force,
         confirm,
         common,
     } = args;
@@ -44,6 +45,12 @@ pub(super) fn retry(args: &RetryArgs) -> Result<(), Failure> {
             "--since and --until require --state failed",
         ));
     }
+    if *force && *state != RetryState::Failed && subset.ids.is_empty() {
+        return Err(Failure::new(
+            Exit::Usage,
+            "--force requires --state failed or IDs",
+        ));
+    }
     match state {
         RetryState::Dead if subset.ids.is_empty() => {
             RETRY.apply_to_dead(queue, subset, confirm, common)
@@ -51,7 +58,7 @@ pub(super) fn retry(args: &RetryArgs) -> Result<(), Failure> {
         RetryState::Delayed if subset.ids.is_empty() => {
             retry_delayed(queue, *include_scheduled, subset, confirm, common)
         }
-        _ => act(Verb::Retry, queue, subset, period, confirm, common),
+        _ => act(Verb::Retry, queue, subset, period, *force, confirm, common),
     }
 }
 
@@ -59,7 +66,7 @@ pub(super) fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
     if args.expired {
         let client = args.common.connect()?;
         let plan = Plan::of_expired(&client, &args.queue)?;
-        let (tally, _) = plan.run(&args.confirm)?;
+        let (tally, _) = plan.run(false, &args.confirm)?;
         plan.report(tally, &args.confirm, &args.common);
         if !args.confirm.dry_run {
             client.require_all_shards()?;
@@ -71,6 +78,7 @@ pub(super) fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
         &args.queue,
         &args.subset,
         &args.period,
+        false,
         &args.confirm,
         &args.common,
     )
@@ -83,6 +91,7 @@ fn act(
     pattern: &str,
     subset: &SubsetArgs,
     period: &PeriodArgs,
+    force: bool,
     confirm: &ConfirmArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
@@ -93,13 +102,13 @@ fn act(
                 "--since and --until cannot be used with IDs",
             ));
         }
-        return act_on_ids(verb, pattern, &subset.ids, confirm, common);
+        return act_on_ids(verb, pattern, &subset.ids, force, confirm, common);
     }
     let (client, query) = (common.connect()?, period.restrict(subset.content.query()?));
     let plan = Plan::matching(&client, verb, pattern, &query, subset.limit)?;
-    let (tally, full_keys) = plan.run(confirm)?;
+    let (tally, omitted) = plan.run(force, confirm)?;
     plan.report(tally, confirm, common);
-    full_keys.require_none()?;
+    omitted.require_none()?;
     if !confirm.dry_run {
         client.require_all_shards()?;
     }
@@ -110,6 +119,7 @@ fn act_on_ids(
     verb: Verb,
     pattern: &str,
     jobs: &[String],
+    force: bool,
     confirm: &ConfirmArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
@@ -128,7 +138,7 @@ fn act_on_ids(
         return RETRY.apply_to_ids(queue.as_str(), &others, confirm, common);
     }
     let plan = Plan::of_ids(&client, verb, &queue, &failed)?;
-    let (mut tally, full_keys) = plan.run(confirm)?;
+    let (mut tally, omitted) = plan.run(force, confirm)?;
     if confirm.dry_run {
         tally.done += RETRY.affected(&client, queue.as_str(), &others)?.len() as u64;
         plan.report(tally, confirm, common);
@@ -141,7 +151,7 @@ fn act_on_ids(
     tally.done += outcome.done;
     plan.report(tally, confirm, common);
     outcome.explain(bulk::Verb::Retry, queue.as_str());
-    full_keys.require_none()?;
+    omitted.require_none()?;
     require_all_named(tally.done, failed.len() as u64 + count_distinct(&others))
 }
 

@@ -128,6 +128,13 @@ pub(super) fn for_each_match(
     }
 }
 
+/// Returns which period the queue's history covers.
+pub(super) fn read_coverage(client: &Client, queue: &str) -> Result<Coverage, ClientError> {
+    let mut query = SearchQuery::default();
+    query.list.limit = Some(1);
+    Ok(read_page(client, queue, &query)?.history)
+}
+
 pub(super) fn read_page(
     client: &Client,
     queue: &str,

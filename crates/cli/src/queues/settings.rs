@@ -14,7 +14,7 @@ use crate::{
     output::{format_duration, json::format_nested},
     preflight::parse_body,
     sqs_attributes,
-    units::{Limit, bytes, history_period, limit, period, rate, retention_period, seconds, size},
+    units::{Limit, bytes, history_period, limit, rate, retention_period, seconds, size},
 };
 
 /// The number of retry delays listed before the ellipsis.
@@ -100,10 +100,13 @@ pub struct SettingsArgs {
     /// Maximum size of the history; failed jobs are deleted last. Default: 1GiB.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     history_bytes: Option<u64>,
-    /// Keep unresolved failed jobs for this long, such as 7d. Default: as long as --history. A
-    /// shorter --history also shortens this period.
-    #[arg(long, value_name = "TIME", value_parser = period)]
-    failed_history: Option<u32>,
+    /// Delete unresolved failed jobs after this time, such as 7d, or after --history if that is
+    /// longer. Default: `unlimited`, which keeps them until they are resolved.
+    #[arg(long, value_name = "TIME", value_parser = retention_period)]
+    failed_history: Option<Limit<u32>>,
+    /// The period that failed jobs get if the cluster cannot keep them until they are resolved.
+    #[arg(skip)]
+    pub(super) failed_history_fallback: Option<u32>,
     /// Make it a queue for SQS clients: unlimited retries without a delay, and FIFO order if its
     /// name ends with .fifo. A new queue also gets the retention of SQS, 4 days.
     #[arg(long)]
@@ -147,10 +150,9 @@ impl SettingsArgs {
         }
     }
 
-    /// Sets how long failed jobs are kept. With `None`, the period of history applies to them.
-    pub(super) fn with_failed_history(self, failed_history: Option<u32>) -> Self {
+    pub(super) fn with_failed_history_fallback(self, failed_history_fallback: Option<u32>) -> Self {
         Self {
-            failed_history,
+            failed_history_fallback,
             ..self
         }
     }
@@ -214,6 +216,8 @@ impl SettingsArgs {
             history,
             history_bytes,
             failed_history,
+            // It depends on the response of the cluster.
+            failed_history_fallback: _,
             sqs,
             ref sqs_attribute,
         } = *self;
@@ -249,7 +253,7 @@ impl SettingsArgs {
             closed,
             history_s: history,
             history_bytes: history_bytes.map(Some),
-            failed_history_s: failed_history.map(Some),
+            failed_history_s: failed_history,
             sqs: (sqs || !sqs_attribute.is_empty()).then(Default::default),
         })
     }

@@ -407,11 +407,21 @@ pub(crate) fn puts_refused_reason(context: &ClusterContext, server: &ServerView)
             .get()?
             .with_machine(CapacityLimits::refusal_reason);
     }
+    let failed_job_bytes = context
+        .consensus
+        .get()
+        .and_then(|consensus| consensus.with_machine(|machine| machine.notable_failed_job_bytes()));
     let low_disk = context.low_disk_voters.lock();
     let names: Vec<&str> = low_disk.values().map(String::as_str).collect();
-    Some(if names.is_empty() {
+    let mut reason = if names.is_empty() {
         "disk: a majority of nodes is about to run low on space".to_owned()
     } else {
         format!("disk: low on space: {}", names.join(", "))
-    })
+    };
+    if let Some(bytes) = failed_job_bytes {
+        let mebibytes = bytes / (1024 * 1024);
+        reason +=
+            &format!("; failed jobs take {mebibytes} MiB, which `trellis queues dismiss` frees");
+    }
+    Some(reason)
 }

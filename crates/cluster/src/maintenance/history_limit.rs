@@ -1,8 +1,8 @@
 //! The leader's maintenance of message history (ADR 0019).
 //!
-//! The leader limits history to the disk space that jobs do not need. If a managed queue exists, it
-//! also records the cluster ID in the state machine, which marks a gap in the history when a
-//! restore or recovery has changed that ID.
+//! The leader limits history to its failed jobs and the disk space that other jobs do not need. If
+//! a managed queue exists, it also records the cluster ID in the state machine, which marks a gap
+//! in the history when a restore or recovery has changed that ID.
 
 use std::{
     collections::BTreeMap,
@@ -28,6 +28,18 @@ const SPARE_SPACE_DIVISOR: u64 = 4;
 /// The history limit is rounded down to a multiple of this.
 const LIMIT_STEP_BYTES: u64 = 1024 * 1024;
 
+/// Even on a full disk, recent records keep 1/128 of the volume, up to [`RECENT_BYTES_MAX`]. A
+/// failure report can follow its job's deletion, and must still find the job.
+const RECENT_VOLUME_DIVISOR: u64 = 128;
+const RECENT_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
+/// The sizes that the limit on history depends on.
+#[derive(Clone, Copy)]
+struct Sizes {
+    job_bytes: u64,
+    failed_job_bytes: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct HistoryLimiter {
     /// When each member last used extra disk space for a catch-up: a follower to receive a
@@ -40,11 +52,15 @@ impl HistoryLimiter {
     /// periodically.
     pub(crate) async fn update(&mut self, context: &ClusterContext, consensus: &Consensus) {
         let cluster = context.cluster().map(|cluster| (cluster.0 as u64).max(1));
-        let (is_new_cluster, (history_bytes, current_limit), job_bytes) =
+        let (is_new_cluster, (history_bytes, current_limit), sizes) =
             consensus.with_machine(|machine| {
                 let is_new =
                     machine.records_faults() && Some(machine.history_cluster_id()) != cluster;
-                (is_new, machine.history_bytes(), machine.server().job_bytes)
+                let sizes = Sizes {
+                    job_bytes: machine.server().job_bytes,
+                    failed_job_bytes: machine.failed_job_bytes(),
+                };
+                (is_new, machine.history_bytes(), sizes)
             });
         let disks = self.voter_disks(context, consensus);
         let mut settings = Vec::new();
@@ -59,15 +75,14 @@ impl HistoryLimiter {
             // One command deletes a limited number of segments, so an unchanged limit is proposed
             // again while history exceeds it.
             let unfinished = current_limit.filter(|limit| history_bytes > *limit);
-            let limit =
-                new_limit(context.disk_threshold, &disks, job_bytes, current_limit).or(unfinished);
-            if let Some(limit) = limit.filter(|limit| *limit < history_bytes) {
+            let changed = new_limit(context.disk_threshold, &disks, sizes, current_limit);
+            if let Some(limit) = changed.filter(|limit| *limit < history_bytes) {
                 warn!(
                     kept = history_bytes,
                     limit, "deleting the oldest message history for lack of disk space"
                 );
             }
-            settings.extend(limit.map(Setting::HistoryBytesMax));
+            settings.extend(changed.or(unfinished).map(Setting::HistoryBytesMax));
         }
         if settings.is_empty() {
             return;
@@ -111,52 +126,69 @@ impl HistoryLimiter {
 /// Returns a new history limit, unless `current_limit` still suits these disks.
 ///
 /// The *spare space* is the smallest free space above 1.25 times the threshold, minus the size of
-/// the jobs' bodies. History therefore shrinks as jobs fill a disk, is gone before a put is
-/// refused, and leaves space for a snapshot. A new limit is three quarters of the allowed size, so
-/// that small changes in free space do not change it again.
+/// the jobs' bodies. History therefore shrinks as jobs fill a disk, and leaves space for a snapshot.
+/// It never shrinks below its failed jobs and a few recent records. A new limit keeps a distance
+/// from both bounds, so that small changes do not change it again.
 fn new_limit(
     threshold: DiskThreshold,
     disks: &[DiskSpace],
-    job_bytes: u64,
+    sizes: Sizes,
     current_limit: Option<u64>,
 ) -> Option<u64> {
     let free = disks
         .iter()
         .map(|space| space.free.saturating_sub(threshold.recovery_bytes(*space)));
-    let allowed = free.min()?.saturating_sub(job_bytes) / SPARE_SPACE_DIVISOR;
-    let fits =
-        |limit: u64| limit <= allowed && allowed / 2 <= limit.saturating_add(LIMIT_STEP_BYTES);
-    (!current_limit.is_some_and(fits))
-        .then_some(allowed / 4 * 3 / LIMIT_STEP_BYTES * LIMIT_STEP_BYTES)
+    let allowed = free.min()?.saturating_sub(sizes.job_bytes) / SPARE_SPACE_DIVISOR;
+    let volume = disks.iter().map(|space| space.total).min()?;
+    let recent = (volume / RECENT_VOLUME_DIVISOR).min(RECENT_BYTES_MAX);
+    // Below feature level 9, `apply` deletes the failed jobs that exceed 7/8 of the limit.
+    let needed = sizes.failed_job_bytes / 7 * 8 + recent;
+    let fits = |limit: u64| {
+        (needed - recent / 4..=allowed.max(needed + recent / 4)).contains(&limit)
+            && allowed / 2 <= limit.saturating_add(LIMIT_STEP_BYTES)
+    };
+    let limit = needed.max(allowed / 4 * 3 / LIMIT_STEP_BYTES * LIMIT_STEP_BYTES);
+    (!current_limit.is_some_and(fits)).then_some(limit)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn history_is_limited_by_the_least_free_space() {
-        const MIB: u64 = 1024 * 1024;
-        let space = |free| DiskSpace {
+    const MIB: u64 = 1024 * 1024;
+
+    /// Takes and returns MiB. A disk needs 1,280 MiB free to be clear of the threshold, and a
+    /// snapshot needs 1,000 MiB for the jobs.
+    fn limit(free: u64, failed_jobs: u64, current_limit: Option<u64>) -> Option<u64> {
+        let disks = [50_000, free].map(|free| DiskSpace {
             free: free * MIB,
             total: 100_000 * MIB,
+        });
+        let sizes = Sizes {
+            job_bytes: 1_000 * MIB,
+            failed_job_bytes: failed_jobs * MIB,
         };
-        // A disk needs 1,280 MiB free to be clear of the threshold, and a snapshot needs 1,000 MiB
-        // for the jobs.
-        let limit = |free, current_limit: Option<u64>| {
-            let (disks, current_limit) = (
-                [space(50_000), space(free)],
-                current_limit.map(|value| value * MIB),
-            );
-            new_limit(DiskThreshold::default(), &disks, 1_000 * MIB, current_limit)
-                .map(|value| value / MIB)
-        };
-        assert_eq!(limit(18_280, None), Some(3_000));
-        assert_eq!(limit(14_300, Some(3_000)), None);
-        assert_eq!(limit(26_000, Some(3_000)), None);
-        assert_eq!(limit(10_280, Some(3_000)), Some(1_500));
-        assert_eq!(limit(2_280, Some(1_500)), Some(0));
-        assert_eq!(limit(2_284, Some(0)), None);
-        assert_eq!(limit(2_680, Some(0)), Some(75));
+        let current_limit = current_limit.map(|value| value * MIB);
+        new_limit(DiskThreshold::default(), &disks, sizes, current_limit).map(|value| value / MIB)
+    }
+
+    #[test]
+    fn history_is_limited_by_the_least_free_space() {
+        assert_eq!(limit(18_280, 0, None), Some(3_000));
+        assert_eq!(limit(14_300, 0, Some(3_000)), None);
+        assert_eq!(limit(26_000, 0, Some(3_000)), None);
+        assert_eq!(limit(10_280, 0, Some(3_000)), Some(1_500));
+        assert_eq!(limit(2_280, 0, Some(1_500)), Some(32));
+        assert_eq!(limit(2_284, 0, Some(32)), None);
+        assert_eq!(limit(2_680, 0, Some(32)), Some(75));
+    }
+
+    #[test]
+    fn a_full_disk_leaves_room_for_the_failed_jobs_until_they_are_resolved() {
+        assert_eq!(limit(0, 700, Some(1_500)), Some(832));
+        assert_eq!(limit(0, 705, Some(832)), None);
+        assert_eq!(limit(0, 714, Some(832)), Some(848));
+        assert_eq!(limit(0, 0, Some(848)), Some(32));
+        assert_eq!(limit(0, 0, Some(0)), Some(32));
     }
 }

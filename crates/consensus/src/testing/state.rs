@@ -12,7 +12,10 @@ use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
-use trellis_queue::{Change, Key, Machine, Row, managed::FailedJobMove};
+use trellis_queue::{
+    Change, Key, Machine, Row,
+    managed::{FailedJobMove, ResolvedJobRemoval},
+};
 use trellis_rpc::{
     codec::{decode_row, encode_row, history},
     pb,
@@ -86,6 +89,7 @@ struct Window {
     bodies: Vec<(JobId, Bytes)>,
     records: HistoryRecords,
     moves: Vec<FailedJobMove>,
+    removals: Vec<ResolvedJobRemoval>,
 }
 
 impl Window {
@@ -105,6 +109,18 @@ impl Window {
             )
             .expect("valid history records");
             stored.extend(copies);
+        }
+        for removal in &self.removals {
+            let mut deleted = Vec::new();
+            history::remove_resolved_jobs(
+                *removal,
+                |keys, visit| HistorySource::scan(&*stored, keys, visit),
+                |key| deleted.push(key),
+            )
+            .expect("valid history records");
+            for key in deleted {
+                stored.remove(&key);
+            }
         }
         for (key, row) in &self.rows {
             if let (Key::HistorySegment(number), None) = (key, row) {
@@ -317,6 +333,7 @@ impl StateStore for MemoryState {
             bodies: Vec::new(),
             records: HistoryRecords::new(),
             moves: Vec::new(),
+            removals: Vec::new(),
         };
         for job in std::mem::take(&mut inner.deleted_jobs) {
             inner.bodies.remove(&job);
@@ -340,6 +357,7 @@ impl StateStore for MemoryState {
                     });
                 }
                 Change::FailedJobMove(moved) => window.moves.push(moved),
+                Change::ResolvedJobRemoval(removal) => window.removals.push(removal),
                 Change::Row(key) => {
                     let row = machine.row(key);
                     if let (Key::Job(job), None) = (key, &row) {

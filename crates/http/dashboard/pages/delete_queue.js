@@ -34,16 +34,22 @@ export async function readContents(name, signal) {
  * Deletes a queue, unless it has messages outside the selection. A long queue takes several requests.
  * @param {import('../action.js').Write} write
  * @param {string} name
- * @param {string} selection
- * @param {number} [version]
+ * @param {{selection: string, version?: number, withFailedJobs: boolean}} confirmed
  */
-export async function deleteQueue(write, name, selection, version) {
+export async function deleteQueue(write, name, { selection, version, withFailedJobs }) {
+  let failedJobs = '';
   for (let rest = selection; ;) {
     try {
-      return await write('DELETE', at`/queues/${name}?selection=${rest}`, { version });
+      return await write('DELETE', at`/queues/${name}?selection=${rest}` + failedJobs, { version });
     } catch (error) {
       const problem = problemOf(error);
       if (problem.code !== 'not_empty') throw problem;
+      // Only a node that asks for this parameter knows it.
+      if (problem.field === 'failed_jobs') {
+        if (!withFailedJobs) throw outdated(`Jobs have failed in ${name} since they were counted.`);
+        failedJobs = '&failed_jobs=true';
+        continue;
+      }
       if (!problem.selection)
         throw outdated(
           `Jobs have arrived in ${name} since they were counted. To stop new ones, close it in its settings.`,
@@ -59,7 +65,7 @@ function DeleteQueue({ name }) {
   const action = useAction({
     read: (signal) => readContents(name, signal),
     submit: async ({ write }, { selection, queue }) => {
-      await deleteQueue(write, name, selection, queue.version);
+      await deleteQueue(write, name, { selection, version: queue.version, withFailedJobs: Boolean(queue.failed_jobs) });
       return { notice: `Deleted ${name}`, next: to(['queues']) };
     },
   });

@@ -1,6 +1,6 @@
 // Creates queues. Unlike the API's default, none of them drops messages.
 
-import { ActionButton, ActionDialog, useAction, useFields } from '../action.js';
+import { ActionButton, ActionDialog, preview, useAction, useFields } from '../action.js';
 import { at } from '../api.js';
 import { Field } from '../parts.js';
 import { to } from '../route.js';
@@ -16,7 +16,13 @@ export const POLICIES = {
 };
 
 /** The settings of `trellis tubes convert`. */
-const TUBE_SETTINGS = { max_retries: null, retry_delay_s: 0, history_s: DAY_S, failed_history_s: 7 * DAY_S };
+const TUBE_SETTINGS = { max_retries: null, retry_delay_s: 0, history_s: DAY_S };
+
+/** Adds a week for failed jobs if the cluster cannot keep them until they are resolved. @param {string} name */
+async function tubeSettings(name) {
+  const effect = await preview('POST', at`/queues/${name}/preview`, { json: { settings: TUBE_SETTINGS } });
+  return effect.keeps_failed_jobs ? TUBE_SETTINGS : { ...TUBE_SETTINGS, failed_history_s: 7 * DAY_S };
+}
 
 /**
  * Creates a queue, or converts the plain tube of that name.
@@ -25,8 +31,8 @@ const TUBE_SETTINGS = { max_retries: null, retry_delay_s: 0, history_s: DAY_S, f
  * @param {keyof typeof POLICIES} policy
  * @returns {Promise<import('../types.js').Queue>}
  */
-export function createQueue(write, name, policy) {
-  const settings = policy === 'tube' ? TUBE_SETTINGS : {};
+export async function createQueue(write, name, policy) {
+  const settings = policy === 'tube' ? await tubeSettings(name) : {};
   return write('PUT', at`/queues/${name}`, { json: { ...settings, exhausted: 'bury' }, isNew: true });
 }
 

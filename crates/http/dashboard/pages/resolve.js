@@ -1,4 +1,5 @@
-// The dialog that retries or dismisses failed jobs. The service decides which of them still need to run.
+// The dialog that retries or dismisses failed jobs, or sends other finished jobs again. The service decides which
+// of them still need to run.
 
 import { ActionDialog, preview, useAction } from '../action.js';
 import { at } from '../api.js';
@@ -9,11 +10,11 @@ import { html, useState } from '../ui.js';
 import { Criteria, Progress as ProgressBar, bulkReport, filterJson } from './change.js';
 
 /** @typedef {import('../types.js').FailedJobProgress} Progress */
-/** @typedef {'retry' | 'dismiss'} Verb */
+/** @typedef {'retry' | 'dismiss' | 'resend'} Verb */
 
 /**
- * Selects the expired jobs, those with `ids`, or else all that match `filter`.
- * @typedef {{queue: string, verb: Verb, expired?: boolean, ids?: string[], filter?: URLSearchParams}} Plan
+ * Selects the expired jobs, those with `ids`, or else all that match `filter`. A resend has their `state`.
+ * @typedef {{queue: string, verb: Verb, state?: string, expired?: boolean, ids?: string[], filter?: URLSearchParams}} Plan
  */
 
 /** The maximum number of IDs that the API accepts in one request. */
@@ -35,6 +36,11 @@ const WORDS = {
     title: 'Dismiss',
     past: 'Dismissed',
     effect: 'The jobs stay in history, but are no longer counted or retried. This cannot be undone.',
+  },
+  resend: {
+    title: 'Resend',
+    past: 'Resent',
+    effect: 'Each becomes a new job with the same body. Those that were already sent again are skipped.',
   },
 };
 
@@ -73,13 +79,14 @@ function selectionsOf({ expired, ids, filter }) {
  * @returns {AsyncGenerator<Progress>}
  */
 async function* responses(send, plan, options) {
+  const { queue, verb, state = '' } = plan;
+  const path =
+    verb === 'resend' ? at`/queues/${queue}/finished/resend?state=${state}` : at`/queues/${queue}/failed-jobs/${verb}`;
   for (const selection of selectionsOf(plan)) {
     let { cursor } = options;
     do {
       const json = { ...selection, ...options, cursor };
-      const page = /** @type {Progress} */ (
-        await send('POST', at`/queues/${plan.queue}/failed-jobs/${plan.verb}`, { json })
-      );
+      const page = /** @type {Progress} */ (await send('POST', path, { json }));
       yield page;
       cursor = page.next;
     } while (cursor);
@@ -104,7 +111,7 @@ export function ExpiredJobs({ queue: { name, expired_failed_jobs: expired } }) {
 }
 
 /** @param {{progress: Partial<Progress>}} props */
-export function Skipped({ progress }) {
+function Skipped({ progress }) {
   const { superseded = 0, without_body: withoutBody = 0, past_deadline: late = 0, full_keys: full = [] } = progress;
   const refused = full.reduce((sum, { jobs }) => sum + jobs, 0);
   const keys = [...new Set(full.map(({ key, first_id: id }) => (key ? `“${key}”` : `that of ${id}`)))];
@@ -158,10 +165,12 @@ export function Resolve(plan) {
   const onlySupersedes = total === 0 && expected.superseded > 0;
   const first = onlySupersedes ? 'Mark as superseded' : total ? `${words.title} ${plural(total, 'job')}` : words.title;
   const label = actual && !action.isBusy ? 'Continue' : first;
-  return html`<${ActionDialog} action=${action} title=${`${words.title} failed jobs in ${plan.queue}`} label=${matches > 0 && label}
-    kind=${plan.verb === 'retry' ? 'first' : 'danger'} disabled=${total === 0 && !onlySupersedes} canStop>
+  const { state = 'failed' } = plan;
+  const none = plan.verb === 'resend' ? 'No match is left that can be sent again.' : 'No matching failed jobs remain.';
+  return html`<${ActionDialog} action=${action} title=${`${words.title} ${state} jobs in ${plan.queue}`} label=${matches > 0 && label}
+    kind=${plan.verb === 'dismiss' ? 'danger' : 'first'} disabled=${total === 0 && !onlySupersedes} canStop>
     ${plan.filter && html`<${Criteria} filter=${plan.filter} />`}
-    <p>${matches === 0 ? 'No matching failed jobs remain.' : effectOf(plan)}</p>
+    <p>${matches === 0 ? none : effectOf(plan)}</p>
     <${Skipped} progress=${expected} />
     <${Unchecked} progress=${expected}>
       <label class="tick">

@@ -152,7 +152,7 @@ function Remove({ name }) {
         if (!runs || !deletesRuns) return { notice: `Removed ${name}` };
         if ((await get(at`/queues/${queue}/schedules`)).count > 0)
           return { notice: `Removed ${name}, but not its runs: another schedule sends to their queue` };
-        await deleteQueue(write, queue, runs.selection);
+        await deleteQueue(write, queue, { selection: runs.selection, withFailedJobs: true });
       } catch (error) {
         const { code, detail, title } = problemOf(error);
         const content = html`<p class="health warn">Its runs may remain in <a href=${to(['queues', queue])}>${queue}</a>. ${detail || title}</p>`;

@@ -8,7 +8,6 @@ import { bytes, count, plural } from '../text.js';
 import { html, useLayoutEffect, useRef } from '../ui.js';
 import { preview } from './body.js';
 import { Name, StateDetails, StateTag, Tags } from './messages.js';
-import { ResendMatches } from './resend.js';
 import { Resolve } from './resolve.js';
 import { SkippedQueues, useSearch } from './scan.js';
 import { messageLink, useRows } from './triage.js';
@@ -116,13 +115,13 @@ function Actions({ name, messages, query }) {
     const [matches, where] = [new URLSearchParams({ ...Object.fromEntries(query), state }), name ? '' : ` in ${queue}`];
     if (['ready', 'delayed', 'dead'].includes(state))
       return html`<a href=${to(['queues', queue, 'messages'], matches)}>Act on the ${state} matches${where}</a>`;
+    for (const part of ['state', 'unresolved']) matches.delete(part);
     if (state === 'failed') {
-      for (const part of ['state', 'unresolved']) matches.delete(part);
       const retry = () => openDialog(Resolve, { queue, verb: 'retry', filter: matches });
       return html`<${Act} kind="small" queue=${queue} does=${retry}>Retry the failed matches${where}…<//>`;
     }
     if (!['dropped', 'expired'].includes(state)) return [];
-    const open = () => openDialog(ResendMatches, { name: queue, query: matches });
+    const open = () => openDialog(Resolve, { queue, verb: 'resend', state, filter: matches });
     return html`<${Act} kind="small" queue=${queue} does=${open}>Send the ${state} matches${where} again…<//>`;
   });
   return html`<div class="bulk">${offers}</div>`;

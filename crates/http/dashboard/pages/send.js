@@ -41,7 +41,7 @@ export function Send({ name }) {
       };
       const sent = managed
         ? (await write('POST', at`/queues/${name}/messages`, { json })).messages[0]
-        : await write('POST', at`/queues/${name}/put`, { json });
+        : await write('POST', at`/queues/${name}/put`, { json, withoutKey: true });
       return { notice: describeSent(sent, `Sent ${sent.id} to ${name}`) };
     },
   });
@@ -72,7 +72,7 @@ function editable(message) {
 export function SendCopy({ name, id }) {
   const action = useAction({
     read: async (signal) => {
-      /** @type {(holder: string) => Promise<{queue: string, managed: boolean}>} */
+      /** @type {(holder: string) => Promise<{queue: string, managed: boolean, unresolved?: boolean}>} */
       const check = (holder) =>
         preview('POST', at`/queues/${holder}/messages/${id}/copy`, { json: { dry_run: true }, signal });
       const target = await check(name);
@@ -84,7 +84,7 @@ export function SendCopy({ name, id }) {
       if (message?.body_base64 === undefined) throw outdated(`The body of ${id} is no longer stored.`);
       return { ...target, message, body: editable(message) };
     },
-    submit: async ({ write }, { queue, message, body }) => {
+    submit: async ({ write }, { queue, managed, unresolved, message, body }) => {
       const isEdited = (/** @type {keyof Values} */ part) => values[part] !== initial[part];
       /** @type {object} */
       const json = {
@@ -92,8 +92,10 @@ export function SendCopy({ name, id }) {
         ...(isEdited('delay') && { delay_s: parseDuration(values.delay) }),
         ...(isEdited('key') && { key: values.key }),
         ...(isEdited('labels') && { labels: parseLabels(values.labels, message.labels) }),
+        // If someone else retries the job meanwhile, this copy would run it twice.
+        ...(unresolved && { if_unresolved: true }),
       };
-      const copy = await write('POST', at`/queues/${queue}/messages/${id}/copy`, { json });
+      const copy = await write('POST', at`/queues/${queue}/messages/${id}/copy`, { json, withoutKey: !managed });
       return { notice: `Sent ${copy.id} to ${copy.queue}` };
     },
   });

@@ -70,7 +70,7 @@ export const SECTIONS = {
       path: 'failed_history_s',
       label: 'Keep failed jobs for',
       kind: DURATION,
-      hint: 'Unless they are resolved. Leave empty for the same period as other records.',
+      hint: 'At least as long as other records. Leave empty to keep them until they are resolved.',
     },
     {
       path: 'history_bytes',
@@ -219,8 +219,6 @@ export function patchOf(paths, values) {
     const [setting, part] = (composite ?? path).split('.');
     json[setting] = part ? { ...json[setting], [part]: value } : value;
   }
-  // `history_s` alone would reset the longer period that the form shows for failed jobs.
-  if (json.history_s && values.failed_history_s > json.history_s) json.failed_history_s = values.failed_history_s;
   return json;
 }
 

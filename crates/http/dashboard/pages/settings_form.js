@@ -164,14 +164,14 @@ function historyWarning(from, to) {
   if (!from.history_s) return '';
   if (!to.history_s) return 'Turning history off deletes all records of finished jobs, including failed ones.';
   const size = (/** @type {Values} */ form) => Number(form.history_bytes || HISTORY_BYTES_DEFAULT);
-  const failedPeriod = (/** @type {Values} */ form) => Math.max(form.history_s, form.failed_history_s ?? 0);
+  const failedPeriod = (/** @type {Values} */ form) => Math.max(form.history_s, form.failed_history_s ?? Infinity);
   const parts = [
     to.history_s < from.history_s && `records older than ${span(to.history_s)}`,
     failedPeriod(to) < failedPeriod(from) && `failed jobs older than ${span(failedPeriod(to))}`,
     size(to) < size(from) && `the oldest records beyond ${bytes(size(to))}`,
   ].filter(Boolean);
-  const exception =
-    failedPeriod(to) > to.history_s ? ` Failed jobs are still kept for up to ${span(failedPeriod(to))}.` : '';
+  const kept = failedPeriod(to) === Infinity ? 'until they are resolved' : `for up to ${span(failedPeriod(to))}`;
+  const exception = failedPeriod(to) > to.history_s ? ` Failed jobs are still kept ${kept}.` : '';
   return parts.length ? `Reducing history deletes ${parts.join(', and ')}.${exception}` : '';
 }
 

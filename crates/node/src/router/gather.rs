@@ -108,6 +108,7 @@ fn merge_stats(stats: &mut ServerStats, other: &ServerStats) {
         counters,
         members,
         silent,
+        clusters,
         body_bytes_max: _,
         draining: _,
         uptime_seconds: _,
@@ -145,5 +146,7 @@ fn merge_stats(stats: &mut ServerStats, other: &ServerStats) {
     view.feature_level = view.feature_level.min(feature_level);
     stats.counters.add(counters);
     stats.members += members;
+    stats.clusters.extend(clusters.iter().cloned());
+    stats.clusters.sort_unstable();
     stats.silent.extend(silent.iter().cloned());
 }

@@ -97,6 +97,8 @@ pub struct QueueMetrics {
     /// The number of failed deliveries that did not count against their message because of a
     /// cluster fault (ADR 0015).
     pub excused_deliveries: u64,
+    /// The number of unresolved failed jobs that history had no room for.
+    pub discarded_failed_jobs: u64,
     /// The durations of all queues together.
     pub times: Times,
     queues: BTreeMap<TubeId, Box<QueueTimes>>,

@@ -22,6 +22,8 @@ pub struct ServerStats {
     pub node: String,
     /// The leader's name, if this node knows it.
     pub leader: Option<String>,
+    /// The cluster ID of each shard that has reported one.
+    pub clusters: Vec<String>,
     /// The number of members, including learners.
     pub members: u64,
     /// The names of the members that did not report their counters.

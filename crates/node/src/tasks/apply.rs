@@ -112,6 +112,7 @@ impl ApplyObserver for DataPlaneObserver {
         // neither the leader nor open at that point.
         if (outcome.totals != Totals::default()
             || !outcome.timings.is_empty()
+            || outcome.discarded_failed_jobs > 0
             || outcome.excused_deliveries > 0)
             && (self.context.leader.lock().is_some()
                 || matches!(*self.context.phase.borrow(), Phase::Open(_)))
@@ -119,6 +120,7 @@ impl ApplyObserver for DataPlaneObserver {
             let mut metrics = self.context.queue_metrics.lock();
             metrics.totals = metrics.totals.plus(&outcome.totals);
             metrics.excused_deliveries += outcome.excused_deliveries;
+            metrics.discarded_failed_jobs += outcome.discarded_failed_jobs;
             metrics.observe(&outcome.timings, machine);
             drop(metrics);
             let mut log = self.context.discards.lock();

@@ -195,6 +195,7 @@ impl ClusterCounters {
             uptime_seconds: time::since(context.started_at).as_secs(),
             node: name(context.node_id).unwrap_or_else(|| context.node_id.to_string()),
             leader: leader.and_then(name),
+            clusters: Vec::from_iter(running.peers.cluster().map(|id| id.to_string())),
             members: membership.members.len() as u64,
             silent: self.unresponsive,
             silent_groups: None,

@@ -218,7 +218,10 @@ impl StorageShares {
                     let budget = &mut state.shard.write_budget;
                     *budget = budget.map(|bytes| bytes.saturating_sub(body.len() as u64));
                 }
-                Change::Row(_) | Change::HistoryRecord(_) | Change::FailedJobMove(_) => {}
+                Change::Row(_)
+                | Change::HistoryRecord(_)
+                | Change::FailedJobMove(_)
+                | Change::ResolvedJobRemoval(_) => {}
             }
         }
     }

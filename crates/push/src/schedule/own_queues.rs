@@ -11,7 +11,7 @@ use trellis_queue::{
     Machine,
     managed::{DropQueue, QueueConfig},
 };
-use trellis_types::TubeName;
+use trellis_types::{Timestamp, TubeName};
 
 use crate::Annotations;
 
@@ -21,6 +21,7 @@ pub const OWN_QUEUE_PREFIX: &str = trellis_types::SCHEDULE_QUEUE_PREFIX;
 /// Whether a queue was created for a schedule and has no messages.
 pub(super) fn is_disposable(machine: &Machine, name: &TubeName, queue: &QueueConfig) -> bool {
     Annotations::read(&queue.annotations).of_schedule
+        && machine.failed_jobs(name, Timestamp(0)) == 0
         && machine
             .tube(name, machine.now())
             .is_some_and(|stats| stats.ready + stats.delayed + stats.reserved + stats.buried == 0)
@@ -51,6 +52,7 @@ impl UnusedQueues {
                     tube,
                     version: Some(version),
                     purge: None,
+                    spares_failed_jobs: true,
                 };
                 if let Err(CommandError::Submit(_)) = data_plane.execute(drop).await {
                     // The command could not be submitted. A later check deletes the remaining

@@ -110,6 +110,7 @@ fn disposable_queue(data_plane: &DataPlane, name: &str, schedule: &Schedule) -> 
         tube,
         version: Some(version),
         purge: None,
+        spares_failed_jobs: true,
     })
 }
 

@@ -37,6 +37,9 @@ pub struct DropQueue {
     pub version: Option<u64>,
     /// If set, the queue's messages are deleted too. Otherwise the queue must be empty.
     pub purge: Option<Purge>,
+    /// Whether unresolved failed jobs make the queue count as not empty. This is ignored below
+    /// [`Feature::LastingFailedJobs`](crate::Feature::LastingFailedJobs).
+    pub spares_failed_jobs: bool,
 }
 
 /// The condition under which a queue is deleted with its messages.
@@ -89,6 +92,20 @@ pub struct Message {
     /// Whether an operator's tool is copying an older message. It gets no deduplication ID from its
     /// body, so that it neither replaces a newer message nor is ignored.
     pub is_copy: bool,
+    /// The failed job that this copy retries. It is resolved if the copy is stored. This is ignored
+    /// below [`Feature::ResolvingCopies`](crate::Feature::ResolvingCopies).
+    pub resolves: Option<Box<RetriedJob>>,
+}
+
+/// A failed job that was unresolved when a node read it in order to send a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RetriedJob {
+    pub job: JobId,
+    /// The number of its last attempt.
+    pub attempt: u32,
+    pub exit: CheckedExit,
+    /// Whether the copy is refused if the job has been resolved since.
+    pub must_be_unresolved: bool,
 }
 
 impl Message {
@@ -107,6 +124,7 @@ impl Message {
             keeps_key_order: false,
             ttr: None,
             is_copy: false,
+            resolves: None,
         }
     }
 

@@ -323,8 +323,20 @@ pub enum SegmentKind {
     /// The segment has all records of its period. Its unresolved failed jobs will move to a
     /// retained segment.
     Recent(FailureSummary),
-    /// The segment has only failed jobs. A queue's retained segments precede its other ones.
-    Retained,
+    /// The segment has only failed jobs. A queue's retained segments precede its other ones. It has
+    /// no summary if it was last changed below feature level 9.
+    Retained(Option<RetainedSummary>),
+}
+
+/// What `apply` must know to remove the resolved jobs of a retained segment without reading them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RetainedSummary {
+    /// See [`FailureSummary::exit_bytes`].
+    pub exit_bytes: u64,
+    /// See [`FailureSummary::report_bytes_max`].
+    pub report_bytes_max: u64,
+    /// The earliest resolution of a job that the segment still contains.
+    pub resolved_at: Option<Timestamp>,
 }
 
 /// What `apply` must know to move the failed jobs of a segment without reading them.
@@ -340,6 +352,16 @@ pub struct FailureSummary {
     pub reported_at: Timestamp,
 }
 
+impl From<FailureSummary> for RetainedSummary {
+    fn from(summary: FailureSummary) -> Self {
+        Self {
+            exit_bytes: summary.exit_bytes,
+            report_bytes_max: summary.report_bytes_max,
+            resolved_at: None,
+        }
+    }
+}
+
 /// Tells the store to copy the unresolved failed jobs of a segment before it deletes that segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailedJobMove {
@@ -349,6 +371,14 @@ pub struct FailedJobMove {
     pub target: u64,
     /// This is added to the position of each record.
     pub offset: u64,
+}
+
+/// Tells the store to delete the records of the resolved jobs in a retained segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ResolvedJobRemoval {
+    pub segment: u64,
+    /// Only resolutions before this position count, so that all replicas delete the same jobs.
+    pub end: u64,
 }
 
 /// A queue's state for keeping failed jobs.
@@ -386,7 +416,7 @@ pub enum ReviewNeed {
 impl HistorySegment {
     /// See [`SegmentKind::Retained`].
     pub fn is_retained(&self) -> bool {
-        self.kind == SegmentKind::Retained
+        matches!(self.kind, SegmentKind::Retained(_))
     }
 
     /// Returns the number of unresolved failed jobs that the segment counts.
@@ -399,7 +429,7 @@ impl HistorySegment {
     pub fn has_changed_since(&self, since: Timestamp) -> bool {
         match self.kind {
             SegmentKind::Recent(summary) => self.last_at.max(summary.reported_at) >= since,
-            SegmentKind::Legacy | SegmentKind::Retained => false,
+            SegmentKind::Legacy | SegmentKind::Retained(_) => false,
         }
     }
 

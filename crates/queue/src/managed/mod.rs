@@ -17,13 +17,14 @@ pub use body_rule::{BodyRule, BodyValues, DedupRule};
 pub use command::{
     BulkCommand, BulkOperation, Cutoff, Disposition, DropQueue, FailureReport, IdempotencyKey,
     ImportedDeadLetter, ImportedState, Message, Phase, PullCommand, Purge, QueuePosition,
-    ReplaceDocument, SendCommand, SetQueue, SettleCommand, Settlement, WorkerResponse,
+    ReplaceDocument, RetriedJob, SendCommand, SetQueue, SettleCommand, Settlement, WorkerResponse,
 };
 pub use dedup::{Dedup, DedupMode, hash};
 pub use history::{
     Attempt, AttemptOutcome, CheckedExit, ExitReason, FailedJobCounters, FailedJobMove,
     FailureResolution, FailureSummary, HistoryRecord, HistorySegment, HistorySegmentRow,
-    HistoryView, MessageExit, RecordLocation, ReviewNeed, SegmentKind, SegmentRecord,
+    HistoryView, MessageExit, RecordLocation, ResolvedJobRemoval, RetainedSummary, ReviewNeed,
+    SegmentKind, SegmentRecord,
 };
 pub use pointer::{JsonDialect, Pointer, find_values};
 pub use policy::{ExhaustedAction, PerKeyPolicy, Policy, Rate};

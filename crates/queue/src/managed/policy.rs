@@ -5,6 +5,7 @@ use std::sync::Arc;
 use trellis_types::{Seconds, Timestamp, TubeName};
 
 use super::BodyRule;
+use crate::Feature;
 
 /// The settings that make a tube a managed queue. The sender of a command fills in the defaults, so
 /// that `apply` does not depend on those of a release.
@@ -47,7 +48,7 @@ pub struct Policy {
     pub history: Option<Seconds>,
     /// The size limit of the queue's history. `None` uses the default.
     pub history_bytes: Option<u64>,
-    /// How long history keeps unresolved failed jobs, if that is longer than `history`.
+    /// See [`Self::failed_job_period`].
     pub failed_history: Option<Seconds>,
     /// Where new messages have their attributes in the body.
     pub from_body: Option<Arc<BodyRule>>,
@@ -141,6 +142,9 @@ impl PerKeyPolicy {
 }
 
 impl Policy {
+    /// The [period](Self::failed_job_period) of failed jobs that stay until they are resolved.
+    pub const NO_PERIOD: Seconds = Seconds(u32::MAX);
+
     /// Returns whether a message can exhaust its retries, and is then discarded.
     pub fn drops_exhausted(&self) -> bool {
         self.max_retries.is_some() && self.drops_rejected()
@@ -151,9 +155,14 @@ impl Policy {
         self.dead_letter_queue.is_none() && self.exhausted == Some(ExhaustedAction::Drop)
     }
 
-    /// Returns how long history keeps an unresolved failed job, or `None` if history is off.
-    pub fn failed_job_period(&self) -> Option<Seconds> {
-        self.history.and(self.history.max(self.failed_history))
+    /// Returns how long history keeps an unresolved failed job at this feature level, or `None` if
+    /// history is off. That is never less than `history`, which applies to every finished job.
+    pub fn failed_job_period(&self, level: u32) -> Option<Seconds> {
+        let period = match self.failed_history {
+            None if Feature::LastingFailedJobs.is_enabled_at(level) => Some(Self::NO_PERIOD),
+            period => period,
+        };
+        self.history.and(self.history.max(period))
     }
 }
 

@@ -44,7 +44,7 @@ pub enum QueueError {
     /// The chain of dead-letter queues would lead back to this queue.
     DeadLetterLoop,
     /// The queue has messages, and the command either does not purge them or was prepared before
-    /// some of them arrived.
+    /// some of them arrived. Or it has failed jobs that the command spares.
     NotEmpty,
     /// Another queue uses this one as its dead-letter queue.
     InUse,
@@ -71,6 +71,10 @@ pub enum QueueError {
     KeyReused,
     /// Another Raft group owns the tube, so the request must go to a node of that group.
     WrongGroup,
+    /// The failed job of a copy has been resolved, or has left history, since it was read.
+    Resolved,
+    /// The failed job of a copy was read too long ago to tell whether it has been resolved.
+    StaleCheck,
 }
 
 /// The outcome of sending one message.

@@ -42,7 +42,10 @@ fn a_put_emits_its_body_as_a_change() {
         .iter()
         .filter_map(|change| match change {
             Change::Body { job, body } => Some((*job, body.to_vec())),
-            Change::Row(_) | Change::HistoryRecord(_) | Change::FailedJobMove(_) => None,
+            Change::Row(_)
+            | Change::HistoryRecord(_)
+            | Change::FailedJobMove(_)
+            | Change::ResolvedJobRemoval(_) => None,
         })
         .collect();
     assert_eq!(bodies, [(JobId(1), vec![]), (JobId(2), b"\r\n\0".to_vec())]);
@@ -73,7 +76,10 @@ fn a_body_is_copied_out_of_its_entry() {
         .iter()
         .find_map(|change| match change {
             Change::Body { body, .. } => Some(body.clone()),
-            Change::Row(_) | Change::HistoryRecord(_) | Change::FailedJobMove(_) => None,
+            Change::Row(_)
+            | Change::HistoryRecord(_)
+            | Change::FailedJobMove(_)
+            | Change::ResolvedJobRemoval(_) => None,
         });
     let emitted = emitted.expect("a put emits its body");
     assert_eq!(emitted, original);

@@ -23,7 +23,9 @@ impl StoredState {
                 Change::Body { job, body } => {
                     self.bodies.insert(*job, body.len());
                 }
-                Change::HistoryRecord(_) | Change::FailedJobMove(_) => {}
+                Change::HistoryRecord(_)
+                | Change::FailedJobMove(_)
+                | Change::ResolvedJobRemoval(_) => {}
                 Change::Row(key) => match machine.row(*key) {
                     Some(row) => {
                         assert_eq!(row.key(), *key);

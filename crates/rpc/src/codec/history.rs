@@ -25,7 +25,8 @@ use trellis_queue::{
     TubeId,
     managed::{
         Attempt, AttemptOutcome, ExitReason, FailureSummary, HistoryRecord, HistorySegment,
-        HistorySegmentRow, MessageExit, RecordLocation, SegmentKind, SegmentRecord,
+        HistorySegmentRow, MessageExit, RecordLocation, RetainedSummary, SegmentKind,
+        SegmentRecord,
     },
 };
 use trellis_types::{JobId, Priority, Seconds, Timestamp};
@@ -37,7 +38,7 @@ use super::{
 };
 use crate::pb::{self, history_record::Reason};
 
-pub use failed_jobs::{Visitor, move_failed_jobs};
+pub use failed_jobs::{Visitor, move_failed_jobs, remove_resolved_jobs};
 pub use saved::{FailedJob, SavedHistory, save_history};
 
 /// Identifies a history record within its segment.
@@ -321,9 +322,19 @@ impl From<&HistorySegmentRow> for pb::HistorySegmentRow {
                     report_bytes_max: summary.report_bytes_max,
                     reported_at: summary.reported_at.0,
                 }),
-                SegmentKind::Legacy | SegmentKind::Retained => None,
+                SegmentKind::Legacy | SegmentKind::Retained(_) => None,
             },
             retained: segment.is_retained(),
+            retained_summary: match segment.kind {
+                SegmentKind::Retained(summary) => {
+                    summary.map(|summary| pb::history_segment_row::RetainedSummary {
+                        exit_bytes: summary.exit_bytes,
+                        report_bytes_max: summary.report_bytes_max,
+                        resolved_at: summary.resolved_at.map(|at| at.0),
+                    })
+                }
+                SegmentKind::Legacy | SegmentKind::Recent(_) => None,
+            },
         }
     }
 }
@@ -348,7 +359,13 @@ pub(super) fn decode_segment_row(row: &pb::HistorySegmentRow) -> HistorySegmentR
                     report_bytes_max: summary.report_bytes_max,
                     reported_at: Timestamp(summary.reported_at),
                 }),
-                None if row.retained => SegmentKind::Retained,
+                None if row.retained => {
+                    SegmentKind::Retained(row.retained_summary.map(|summary| RetainedSummary {
+                        exit_bytes: summary.exit_bytes,
+                        report_bytes_max: summary.report_bytes_max,
+                        resolved_at: summary.resolved_at.map(Timestamp),
+                    }))
+                }
                 None => SegmentKind::Legacy,
             },
         },

@@ -47,7 +47,7 @@ pub(super) fn failing_name(
 
     let since = history.now.before_ms(Resolution::Hour.ms());
     let mut names = BTreeMap::<String, Counts>::new();
-    history.visit_counted(&mut |job| {
+    history.visit_counted(since, &mut |job| {
         if let Some(name) = job.name.filter(|_| job.at >= since) {
             names.entry(name).or_default().failed += 1;
         }

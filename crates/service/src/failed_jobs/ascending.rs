@@ -3,7 +3,7 @@
 //! The IDs are scanned in *windows*: consecutive ranges, from the lowest one up. The cost of the
 //! first IDs therefore does not depend on how many follow.
 
-use std::{io, ops::RangeInclusive};
+use std::{collections::BTreeSet, io, ops::RangeInclusive};
 
 use trellis_types::JobId;
 
@@ -14,8 +14,8 @@ pub(super) struct AscendingIds {
     /// The range that no window has covered yet, or `None` at the end.
     rest: Option<RangeInclusive<u64>>,
     width: u64,
-    /// The IDs of the last window that have not been returned, highest first.
-    window: Vec<JobId>,
+    /// The IDs of the last window that have not been returned.
+    window: BTreeSet<JobId>,
 }
 
 impl AscendingIds {
@@ -23,11 +23,11 @@ impl AscendingIds {
         Self {
             rest: Some(ids),
             width: WINDOW_IDS_MAX as u64,
-            window: Vec::new(),
+            window: BTreeSet::new(),
         }
     }
 
-    /// Returns the next ID. `scan` must visit the IDs of a range in descending order, until the
+    /// Returns the next ID. `scan` must visit the IDs of a range in any order, and may stop when the
     /// visitor returns false.
     pub(super) fn next(
         &mut self,
@@ -39,9 +39,7 @@ impl AscendingIds {
             let (first, end) = rest.into_inner();
             let last = first.saturating_add(self.width - 1).min(end);
             scan(first..=last, &mut |id| {
-                if self.window.last() != Some(&id) {
-                    self.window.push(id);
-                }
+                self.window.insert(id);
                 self.window.len() <= WINDOW_IDS_MAX
             })?;
             if self.window.len() > WINDOW_IDS_MAX {
@@ -56,13 +54,13 @@ impl AscendingIds {
             }
             self.rest = last.checked_add(1).map(|next| next..=end);
         }
-        Ok(self.window.pop())
+        Ok(self.window.pop_first())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{cell::Cell, collections::BTreeSet};
+    use std::cell::Cell;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use trellis_queue::managed::{
 };
 use trellis_types::{JobId, TubeName, limits};
 
-use super::scan::{Conditions, FailedJob, read_queue_history};
+use super::scan::{Conditions, FinishedJob, read_queue_history};
 use crate::{local::LocalQueues, messages::leases::settle};
 
 /// Marks each failed job as resolved (retried, dismissed or superseded). Returns the number of jobs
@@ -14,19 +14,28 @@ use crate::{local::LocalQueues, messages::leases::settle};
 pub(super) async fn resolve(
     local: &LocalQueues,
     queue: &TubeName,
-    jobs: &[(&FailedJob, FailureResolution)],
+    jobs: &[(&FinishedJob, FailureResolution)],
+) -> Result<u64, Problem> {
+    let items = jobs.iter().map(|(job, resolution)| Settlement {
+        job: job.id,
+        attempt: job.attempts,
+        disposition: Disposition::Resolve(*resolution, job.exit),
+        response: None,
+    });
+    submit_resolutions(local, queue, &items.collect::<Vec<_>>()).await
+}
+
+/// Returns the number of resolutions that took effect.
+pub(crate) async fn submit_resolutions(
+    local: &LocalQueues,
+    queue: &TubeName,
+    resolutions: &[Settlement],
 ) -> Result<u64, Problem> {
     let mut resolved = 0;
-    for jobs in jobs.chunks(limits::MESSAGES_PER_COMMAND_MAX) {
-        let items = jobs.iter().map(|(job, resolution)| Settlement {
-            job: job.id,
-            attempt: job.attempts,
-            disposition: Disposition::Resolve(*resolution, job.exit),
-            response: None,
-        });
+    for items in resolutions.chunks(limits::MESSAGES_PER_COMMAND_MAX) {
         let command = SettleCommand {
             tube: queue.clone(),
-            items: items.collect(),
+            items: items.to_vec(),
             receipt_handles: false,
         };
         for outcome in local.execute(command).await? {
@@ -41,7 +50,7 @@ pub(super) async fn resolve(
 }
 
 /// Resolves the job with this ID, if it is an unresolved failed job.
-pub(crate) async fn resolve_id(
+pub(super) async fn resolve_id(
     local: &LocalQueues,
     queue: &TubeName,
     id: JobId,

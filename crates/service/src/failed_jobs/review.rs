@@ -19,7 +19,7 @@ use super::{
     alarm::failing_name,
     id_cache::IdCache,
     resolve::{resolve, settle_queue},
-    scan::{Conditions, Cursor, FailedJob, QueueHistory, read_queue_history},
+    scan::{Conditions, Cursor, FinishedJob, QueueHistory, read_queue_history},
     successors::{Finding, Successors},
 };
 use crate::{
@@ -81,7 +81,7 @@ impl ReviewIndex {
     fn search(
         &mut self,
         history: &QueueHistory<'_>,
-        jobs: &[FailedJob],
+        jobs: &[FinishedJob],
         since: Timestamp,
         is_last_page: bool,
     ) -> io::Result<Successors> {
@@ -201,8 +201,9 @@ async fn review(
         resolve_superseded(local, queue, last.began_at, ids).await?;
         None
     } else {
-        let result = resolve_superseded(local, queue, counters.reviewed_until, ids).await?;
-        result.map(|unchecked_until| Disposition::Reviewed {
+        let unchecked_until =
+            resolve_superseded(local, queue, counters.reviewed_until, ids).await?;
+        Some(Disposition::Reviewed {
             until: next.began_at,
             unchecked_until,
         })
@@ -238,35 +239,32 @@ async fn update_failing_name(
 /// Resolves each failed job whose successor (a copy, or a later job with the same framework ID) has
 /// finished at or after `since`.
 ///
-/// Returns a time that follows the failure of every job that could not be checked. Returns `None`
-/// if the scan may have missed jobs, because they moved to a segment that it had already passed.
+/// Returns a time that follows the failure of every job that could not be checked.
 async fn resolve_superseded(
     local: &LocalQueues,
     queue: &TubeName,
     since: Timestamp,
     ids: &mut IdCache,
-) -> Result<Option<Timestamp>, Problem> {
+) -> Result<Timestamp, Problem> {
     let mut cache = std::mem::take(ids);
     let (unaffected, cache) = read_queue_history(local, queue, move |history| {
         Ok((cache.unaffected_segments(history, since)?, cache))
     })
     .await?;
     *ids = cache;
-    let mut position: Option<(Cursor, Vec<u64>)> = None;
+    let mut position: Option<Cursor> = None;
     let mut unchecked_until = Timestamp(0);
-    let mut is_complete = true;
     let mut index = ReviewIndex {
         bytes_max: local.scan_cache().index_bytes_max(),
         ..ReviewIndex::default()
     };
     loop {
-        let skipped = unaffected.clone();
+        let mut skipped = unaffected.clone();
         let read = move |history: &QueueHistory<'_>| {
-            let (start, ahead) =
-                position.unwrap_or_else(|| (history.start_of_counted(), Vec::new()));
-            let is_intact = ahead
-                .iter()
-                .all(|number| history.segments.iter().any(|(other, _)| other == number));
+            // Segments from below feature level 6 have no index of their failed jobs.
+            let segments = history.segments.iter();
+            skipped.extend(segments.filter(|(_, segment)| segment.failed_jobs.is_none()));
+            let start = position.unwrap_or_else(|| history.start());
             let (jobs, next) = history.page_without(&skipped, &Conditions::default(), start)?;
             // A rerun of a job can finish before the original is reported as failed, and therefore
             // before `since`. For new failures, search back to the job's creation.
@@ -277,13 +275,10 @@ async fn resolve_superseded(
                 }
             }
             let successors = index.search(history, &jobs, search_since, next.is_none())?;
-            let next = next.map(|next| (next, segments_ahead(history, next)));
-            Ok((jobs, successors, next, is_intact, index))
+            Ok((jobs, successors, next, index))
         };
-        let (jobs, successors, next, is_intact, grown) =
-            read_queue_history(local, queue, read).await?;
+        let (jobs, successors, next, grown) = read_queue_history(local, queue, read).await?;
         index = grown.within_budget(local, queue);
-        is_complete &= is_intact;
         let mut superseded = Vec::new();
         for job in &jobs {
             let finding = successors.finding(job);
@@ -296,30 +291,15 @@ async fn resolve_superseded(
         resolve(local, queue, &superseded).await?;
         position = next;
         if position.is_none() {
-            return Ok(is_complete.then_some(unchecked_until));
+            return Ok(unchecked_until);
         }
     }
-}
-
-/// Returns the segments whose failed jobs would move behind `cursor` if they were evicted: those
-/// with failed jobs from the cursor on, unless a later retained segment would take the jobs.
-fn segments_ahead(history: &QueueHistory<'_>, cursor: Cursor) -> Vec<u64> {
-    let segments = history.segments.iter();
-    let ahead =
-        segments.filter(|(number, segment)| *number >= cursor.segment && segment.unresolved() > 0);
-    let has_later_target = ahead
-        .clone()
-        .any(|(number, segment)| *number > cursor.segment && segment.is_retained());
-    if has_later_target {
-        return Vec::new();
-    }
-    ahead.map(|(number, _)| *number).collect()
 }
 
 /// Returns whether a review that began at `since` may not have known that `job` has failed.
 fn is_new_failure(
     history: &QueueHistory<'_>,
-    job: &FailedJob,
+    job: &FinishedJob,
     since: Timestamp,
 ) -> io::Result<bool> {
     let mut is_new = job.at.after_ms(REPORT_DELAY_MS) >= since;

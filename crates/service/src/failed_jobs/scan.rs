@@ -1,12 +1,14 @@
-//! Finds the unresolved failed jobs in a queue's history.
+//! Finds the unresolved failed jobs, or other finished jobs, in a queue's history.
 
 use std::{
     fmt, io,
     ops::{Range, RangeInclusive},
-    str::FromStr,
 };
 
-use trellis_api::{Problem, failed_jobs::PAGE_JOBS_MAX, job, search::Filter};
+use trellis_api::{
+    Problem, exit::ExitOutcome, failed_jobs::PAGE_JOBS_MAX, history::RESENT_FROM, job,
+    search::Filter,
+};
 use trellis_node::{IndexTerm, MessageHistory, RecordId, StoredRecord};
 use trellis_queue::managed::{CheckedExit, HistorySegment, SegmentKind};
 use trellis_types::{JobId, Timestamp, TubeName};
@@ -17,7 +19,7 @@ use crate::{
     history::{
         cache::{FailedJobList, FailureCounts, ListedFailure},
         identity,
-        render::message_view,
+        render::{message_view, outcome},
         report::{Amender, amended_exit, checked_exit},
     },
     local::{LocalQueues, StateView},
@@ -29,14 +31,17 @@ use crate::{
 const LONG_LIST_JOBS: usize = 1_000;
 const LONG_LIST_AGE_MS: u64 = 30_000;
 
-/// A failed job without its body.
-pub(crate) struct FailedJob {
+/// A finished job without its body.
+pub(crate) struct FinishedJob {
     pub(crate) id: JobId,
     pub(crate) at: Timestamp,
     pub(crate) name: Option<String>,
     pub(crate) error: String,
     pub(super) key: Option<String>,
+    /// Only a failed job has this.
     pub(super) framework_id: Option<String>,
+    /// Whether it is itself the copy of a finished job.
+    pub(super) is_copy: bool,
     /// Whether its framework would fail a copy without running it.
     pub(super) is_past_deadline: bool,
     pub(super) created: Timestamp,
@@ -46,20 +51,24 @@ pub(crate) struct FailedJob {
     pub(super) body_bytes: Option<u32>,
 }
 
-/// Conditions on failed jobs.
+/// Conditions on finished jobs.
 #[derive(Default)]
 pub(super) struct Conditions {
+    /// How a job must have finished without failing. `None` selects the unresolved failed jobs.
+    pub(super) outcome: Option<ExitOutcome>,
     pub(super) filter: Filter,
-    /// The period in which a job must have failed, in milliseconds since 1970.
+    /// The period in which a job must have finished, in milliseconds since 1970.
     pub(super) period: Option<Range<u64>>,
     /// The most jobs in a page. Default: [`PAGE_JOBS_MAX`].
     pub(super) limit: Option<usize>,
 }
 
-/// The position from which a scan continues. A scan proceeds by segment and then by job ID.
+/// The position from which a scan continues. A scan proceeds by job ID across all segments, so it
+/// misses no job that moves to another one.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Cursor {
-    pub(super) segment: u64,
+    /// The first segment that has later jobs. This is a part of the format that a scan ignores.
+    segment: u64,
     after: u64,
     /// The segment and position at which history ended when the scan began. The scan ignores later
     /// records, so that a bulk retry does not retry its own copies if they fail too.
@@ -146,29 +155,6 @@ impl QueueHistory<'_> {
         }
     }
 
-    /// Like [`Self::start`], but skips the segments that began below feature level 6, which do not
-    /// count their failed jobs.
-    pub(super) fn start_of_counted(&self) -> Cursor {
-        let first = self
-            .segments
-            .iter()
-            .find(|(_, segment)| segment.failed_jobs.is_some());
-        Cursor {
-            segment: first.map_or(u64::MAX, |(number, _)| *number),
-            ..self.start()
-        }
-    }
-
-    /// If the cursor's segment has been evicted, returns a cursor in the retained segment that took
-    /// its failed jobs. That is the closest earlier one.
-    fn follow_move(&self, cursor: Cursor) -> Cursor {
-        let mut segments = self.segments.iter();
-        match segments.rfind(|(number, _)| *number <= cursor.segment) {
-            Some(&(segment, summary)) if summary.is_retained() => Cursor { segment, ..cursor },
-            _ => cursor,
-        }
-    }
-
     /// Returns whether the segment counts the size of its failed jobs.
     fn counts_sizes(&self, number: u64) -> bool {
         let mut segments = self.segments.iter();
@@ -180,7 +166,7 @@ impl QueueHistory<'_> {
         &self,
         conditions: &Conditions,
         cursor: Cursor,
-    ) -> io::Result<(Vec<FailedJob>, Option<Cursor>)> {
+    ) -> io::Result<(Vec<FinishedJob>, Option<Cursor>)> {
         self.page_without(&[], conditions, cursor)
     }
 
@@ -190,43 +176,58 @@ impl QueueHistory<'_> {
         skipped: &[(u64, HistorySegment)],
         conditions: &Conditions,
         cursor: Cursor,
-    ) -> io::Result<(Vec<FailedJob>, Option<Cursor>)> {
-        let cursor = self.follow_move(cursor);
-        let limit = conditions.limit.unwrap_or(PAGE_JOBS_MAX);
-        let (mut jobs, mut bytes) = (Vec::new(), 0);
-        for &(segment, summary) in self
-            .segments
+    ) -> io::Result<(Vec<FinishedJob>, Option<Cursor>)> {
+        let is_wanted = |entry: &&(u64, HistorySegment)| {
+            let (_, segment) = entry;
+            let has_candidates = match conditions.outcome {
+                None => segment.failed_jobs != Some(0),
+                Some(_) => !segment.is_retained(),
+            };
+            let since = conditions.period.as_ref().map_or(0, |period| period.start);
+            has_candidates
+                && self.calendar.unix_ms(segment.last_at) >= since
+                && !skipped.contains(entry)
+        };
+        let segments: Vec<_> = self.segments.iter().filter(is_wanted).collect();
+        let lowest = segments.iter().map(|(_, segment)| segment.lowest_job).min();
+        let highest = segments
             .iter()
-            .filter(|(number, _)| *number >= cursor.segment)
-            .filter(|segment| !skipped.contains(segment))
-        {
-            let mut after = if segment == cursor.segment {
-                cursor.after
-            } else {
-                0
-            };
-            let first = summary.lowest_job.max(after.saturating_add(1));
-            let mut candidates = AscendingIds::new(first..=summary.highest_job);
-            let scan = |ids: RangeInclusive<u64>, visit: &mut dyn FnMut(JobId) -> bool| {
-                self.scan_candidates(segment, summary, ids, &mut |id| {
-                    (segment, id.position) >= cursor.end || visit(id.job)
-                })
-            };
-            while let Some(id) = candidates.next(scan)? {
-                if jobs.len() >= limit || bytes >= READ_BYTES_MAX {
-                    let next = Cursor {
-                        segment,
-                        after,
-                        ..cursor
-                    };
-                    return Ok((jobs, Some(next)));
+            .map(|(_, segment)| segment.highest_job)
+            .max();
+        let first = lowest.unwrap_or(0).max(cursor.after.saturating_add(1));
+        let mut candidates = AscendingIds::new(first..=highest.unwrap_or(0));
+        let scan = |ids: RangeInclusive<u64>, visit: &mut dyn FnMut(JobId) -> bool| {
+            for &&(number, segment) in &segments {
+                if segment.lowest_job <= *ids.end() && segment.highest_job >= *ids.start() {
+                    self.scan_candidates(number, segment, conditions, &ids, &mut |id| {
+                        (number, id.position) >= cursor.end || visit(id.job)
+                    })?;
                 }
-                if let Some(stored) = self.unresolved_exit(id)? {
-                    bytes += stored.kept_bytes();
-                    jobs.extend(self.select(stored, conditions));
-                }
-                (after, bytes) = (id.0, bytes + SEEK_COST_BYTES);
             }
+            Ok(())
+        };
+        let limit = conditions.limit.unwrap_or(PAGE_JOBS_MAX);
+        let mut jobs = Vec::new();
+        let mut bytes = 0;
+        let mut after = cursor.after;
+        while let Some(id) = candidates.next(scan)? {
+            if jobs.len() >= limit || bytes >= READ_BYTES_MAX {
+                let ahead = segments
+                    .iter()
+                    .find(|(_, segment)| segment.highest_job > after);
+                let next = Cursor {
+                    segment: ahead.map_or(0, |(number, _)| *number),
+                    after,
+                    ..cursor
+                };
+                return Ok((jobs, Some(next)));
+            }
+            if let Some(stored) = self.unresolved_exit(id)? {
+                bytes += stored.kept_bytes();
+                jobs.extend(self.select(stored, conditions));
+            }
+            after = id.0;
+            bytes += SEEK_COST_BYTES;
         }
         Ok((jobs, None))
     }
@@ -245,21 +246,23 @@ impl QueueHistory<'_> {
             }
         }
         let mut jobs = Vec::new();
-        let is_complete =
-            self.visit_counted(&mut |FailedJob {
-                                         id,
-                                         at,
-                                         name,
-                                         error,
-                                         ..
-                                     }| {
+        let is_complete = self.visit_counted(
+            Timestamp(0),
+            &mut |FinishedJob {
+                      id,
+                      at,
+                      name,
+                      error,
+                      ..
+                  }| {
                 jobs.push(ListedFailure {
                     id,
                     at,
                     name,
                     error,
                 });
-            })?;
+            },
+        )?;
         *list = FailedJobList {
             jobs,
             is_complete,
@@ -268,25 +271,35 @@ impl QueueHistory<'_> {
         Ok(is_complete)
     }
 
-    /// Visits the unresolved failed jobs, newest first, in the history segments that have a count
-    /// of failed jobs. Returns false if it stopped early at [`READ_BYTES_MAX`].
-    pub(crate) fn visit_counted(&self, visit: &mut dyn FnMut(FailedJob)) -> io::Result<bool> {
+    /// Visits the unresolved failed jobs, newest first, in the history segments that count them and
+    /// have a record at or after `since`. Returns false if those jobs exceed [`READ_BYTES_MAX`].
+    pub(crate) fn visit_counted(
+        &self,
+        since: Timestamp,
+        visit: &mut dyn FnMut(FinishedJob),
+    ) -> io::Result<bool> {
         let mut bytes = 0;
         let mut amender = Amender::new(self.reader, &self.segments);
         let segments = self.segments.iter().rev();
-        for &(number, _) in segments.filter(|(_, segment)| segment.unresolved() > 0) {
+        for &(number, segment) in segments.filter(|(_, segment)| segment.last_at >= since) {
+            let mut left = segment.unresolved();
+            if left == 0 {
+                continue;
+            }
             let mut result = Ok(None);
             let failed = Some(IndexTerm::FAILED);
             self.reader
                 .scan(number, failed, RecordId::FIRST, &mut |mut stored| {
-                    bytes += SEEK_COST_BYTES + stored.kept_bytes();
+                    let cost = SEEK_COST_BYTES + stored.kept_bytes();
                     result = amender.amend(&mut stored);
                     if let Ok(None) = result
                         && let Some(job) = self.select(stored, &Conditions::default())
                     {
                         visit(job);
+                        bytes += cost;
+                        left -= 1;
                     }
-                    result.is_ok() && bytes < READ_BYTES_MAX
+                    result.is_ok() && left > 0 && bytes < READ_BYTES_MAX
                 })?;
             result?;
             if bytes >= READ_BYTES_MAX {
@@ -296,8 +309,12 @@ impl QueueHistory<'_> {
         Ok(true)
     }
 
-    /// Returns the job with this ID if it has failed, is unresolved and matches.
-    pub(super) fn find(&self, id: JobId, conditions: &Conditions) -> io::Result<Option<FailedJob>> {
+    /// Returns the job with this ID if it matches.
+    pub(super) fn find(
+        &self,
+        id: JobId,
+        conditions: &Conditions,
+    ) -> io::Result<Option<FinishedJob>> {
         Ok(self
             .unresolved_exit(id)?
             .and_then(|stored| self.select(stored, conditions)))
@@ -310,49 +327,72 @@ impl QueueHistory<'_> {
         Ok(found.and_then(|(stored, resolution)| resolution.is_none().then_some(stored)))
     }
 
-    /// Visits the IDs of the records in a history segment that may describe the deletion of an
-    /// unresolved failed job with one of these `ids`, highest first. The caller must check each
-    /// one.
+    /// Visits the IDs of the records in a history segment that may describe the exit of a matching
+    /// job with one of these `ids`, highest first. The caller must check each one.
     fn scan_candidates(
         &self,
         number: u64,
         segment: HistorySegment,
-        ids: RangeInclusive<u64>,
+        conditions: &Conditions,
+        ids: &RangeInclusive<u64>,
         visit: &mut dyn FnMut(RecordId) -> bool,
     ) -> io::Result<()> {
         let from = RecordId::first_of(JobId(*ids.end()));
-        match segment.failed_jobs {
-            Some(0) => Ok(()),
-            Some(_) => self
+        if conditions.outcome.is_none() && segment.failed_jobs.is_some() {
+            let mut visit_id = |id: RecordId| ids.contains(&id.job.0) && visit(id);
+            return self
                 .reader
-                .scan_index(number, IndexTerm::FAILED, from, &mut |id| {
-                    ids.contains(&id.job.0) && visit(id)
-                }),
-            None => self.reader.scan(number, None, from, &mut |stored| {
-                let (job, position) = (stored.record.job, stored.position);
-                ids.contains(&job.0) && (!stored.is_final() || visit(RecordId { job, position }))
-            }),
+                .scan_index(number, IndexTerm::FAILED, from, &mut visit_id);
         }
+        self.reader.scan(number, None, from, &mut |stored| {
+            let job = stored.record.job;
+            let found = stored
+                .record
+                .exit
+                .as_ref()
+                .map(|exit| outcome(&exit.reason));
+            let is_candidate = stored.is_final()
+                && conditions
+                    .outcome
+                    .is_none_or(|wanted| found == Some(wanted))
+                && self.is_in_period(stored.record.at, conditions);
+            let position = stored.position;
+            ids.contains(&job.0) && (!is_candidate || visit(RecordId { job, position }))
+        })
     }
 
-    fn select(
-        &self,
-        stored: StoredRecord,
-        Conditions { filter, period, .. }: &Conditions,
-    ) -> Option<FailedJob> {
-        let record = &stored.record;
-        let exit = record.exit.as_ref().filter(|_| record.is_failed_job())?;
-        let is_in = |period: &Range<u64>| period.contains(&self.calendar.unix_ms(record.at));
-        let matches = period.as_ref().is_none_or(is_in)
+    fn is_in_period(&self, at: Timestamp, conditions: &Conditions) -> bool {
+        let period = conditions.period.as_ref();
+        period.is_none_or(|period| period.contains(&self.calendar.unix_ms(at)))
+    }
+
+    fn select(&self, stored: StoredRecord, conditions: &Conditions) -> Option<FinishedJob> {
+        let (record, filter) = (&stored.record, &conditions.filter);
+        let exit = record.exit.as_ref()?;
+        let has_outcome = match conditions.outcome {
+            None => record.is_failed_job(),
+            Some(wanted) => {
+                outcome(&exit.reason) == wanted && record.deleted_with_error().is_none()
+            }
+        };
+        // A resend reports the messages that lack a body, and so may match. A dismissal must not
+        // guess.
+        let matches_without_body = || conditions.outcome.is_some() || filter.matches_body(&[]);
+        let matches = has_outcome
+            && self.is_in_period(record.at, conditions)
             && filter.matches(&message_view(self.queue, record, exit), self.now)
-            && identity::matches(&stored, filter).unwrap_or_else(|| filter.matches_body(&[]));
-        matches.then(|| FailedJob {
+            && identity::matches(&stored, filter).unwrap_or_else(matches_without_body);
+        matches.then(|| FinishedJob {
             id: record.job,
             at: record.at,
             name: identity::name(&stored),
             error: exit.error.clone(),
             key: exit.key.clone(),
-            framework_id: identity::framework_id(&stored),
+            framework_id: match conditions.outcome {
+                None => identity::framework_id(&stored),
+                Some(_) => None,
+            },
+            is_copy: exit.labels.iter().any(|(name, _)| name == RESENT_FROM),
             is_past_deadline: job::is_past_deadline(&stored.body, self.calendar.unix_ms(self.now)),
             created: exit.created,
             attempts: exit.attempts,
@@ -382,24 +422,12 @@ impl fmt::Display for Cursor {
     }
 }
 
-impl FromStr for Cursor {
-    type Err = Problem;
-
-    fn from_str(text: &str) -> Result<Self, Problem> {
-        let numbers: Option<Vec<u64>> = text
-            .splitn(4, '-')
-            .map(|number| number.parse().ok())
-            .collect();
-        match numbers.as_deref() {
-            Some(&[segment, after, last, records]) => Ok(Self {
-                segment,
-                after,
-                end: (last, records),
-            }),
-            _ => Err(Problem::malformed(
-                "cursor",
-                "expected the `next` or `start` value of an earlier response",
-            )),
+impl From<[u64; 4]> for Cursor {
+    fn from([segment, after, last, records]: [u64; 4]) -> Self {
+        Self {
+            segment,
+            after,
+            end: (last, records),
         }
     }
 }

@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, io, ops::Range, sync::Arc, time::Duration};
 use tokio::time::Instant;
 use trellis_api::{Problem, fields::parse_id, history::RESENT_FROM, job};
 use trellis_node::{RecordId, StoredRecord};
-use trellis_queue::managed::{ExitReason, FailureResolution};
+use trellis_queue::managed::{ExitReason, FailureResolution, MessageExit};
 use trellis_types::{JobId, Timestamp, TubeName, limits};
 
-use super::scan::{FailedJob, QueueHistory, read_queue_history};
+use super::scan::{FinishedJob, QueueHistory, read_queue_history};
 use crate::{
     history::{
         identity,
@@ -49,6 +49,8 @@ pub(super) enum Finding {
 pub(super) struct Successors {
     /// For each failed job, whether a copy of it has been found.
     has_copy: BTreeMap<JobId, bool>,
+    /// The latest copy of a job that has been deleted, dropped or has expired.
+    discarded_copies: BTreeMap<JobId, JobId>,
     /// Maps the ID that a framework such as Laravel gave each failed job to the latest job that is
     /// known to have the same ID.
     latest: BTreeMap<String, JobId>,
@@ -69,7 +71,7 @@ pub(super) struct Successors {
 }
 
 impl Successors {
-    fn of(jobs: &[FailedJob]) -> Self {
+    fn of(jobs: &[FinishedJob]) -> Self {
         let mut search = Self::default();
         for job in jobs {
             search.has_copy.insert(job.id, false);
@@ -88,7 +90,7 @@ impl Successors {
     pub(super) async fn search(
         local: &LocalQueues,
         queue: &TubeName,
-        jobs: &[FailedJob],
+        jobs: &[FinishedJob],
     ) -> Result<Self, Problem> {
         let mut search = Self::of(jobs);
         if jobs.is_empty() {
@@ -125,7 +127,7 @@ impl Successors {
     /// jobs that have finished after that one.
     pub(super) fn search_finished(
         history: &QueueHistory<'_>,
-        jobs: &[FailedJob],
+        jobs: &[FinishedJob],
         since: Timestamp,
         index: &mut JobIndex,
         index_bytes_max: usize,
@@ -166,7 +168,7 @@ impl Successors {
         std::mem::take(&mut self.index)
     }
 
-    pub(super) fn finding(&self, job: &FailedJob) -> Finding {
+    pub(super) fn finding(&self, job: &FinishedJob) -> Finding {
         let deleted = job
             .framework_id
             .as_ref()
@@ -184,6 +186,22 @@ impl Successors {
             }
             Some(_) => Finding::NoSuccessor,
         }
+    }
+
+    /// As [`Self::finding`], for a message that has not failed. Any copy is its successor, because
+    /// a discarded one can be sent again in its place.
+    pub(super) fn finding_of_copy(&self, job: &FinishedJob) -> Finding {
+        if self.has_copy.get(&job.id) == Some(&true) || self.discarded_copy(job).is_some() {
+            Finding::Resolved(FailureResolution::Resent)
+        } else if self.is_cut {
+            Finding::Unchecked(TOO_MANY)
+        } else {
+            Finding::NoSuccessor
+        }
+    }
+
+    pub(super) fn discarded_copy(&self, job: &FinishedJob) -> Option<JobId> {
+        self.discarded_copies.get(&job.id).copied()
     }
 
     /// Examines the jobs that are still in the queue, after a linearizable read at the time `at`.
@@ -287,20 +305,9 @@ impl Successors {
         let Some(exit) = &record.exit else { return };
         match exit.reason {
             ExitReason::Done | ExitReason::Moved(_) | ExitReason::Replaced(_) => {}
-            // The job may have run: if a worker deletes a job after its reservation has ended, the
-            // record is the same as if an operator had deleted it.
-            ExitReason::Deleted if exit.attempts > 0 => {
-                let Some(id) = identity::framework_id(stored) else {
-                    return;
-                };
-                self.index.add(record.job, Link::FrameworkId(&id));
-                if self.latest.contains_key(&id) {
-                    let latest = self.latest_deleted.entry(id).or_insert(record.job);
-                    *latest = record.job.max(*latest);
-                }
-                return;
+            ExitReason::Deleted | ExitReason::Dropped | ExitReason::Expired => {
+                return self.add_discarded(stored, exit);
             }
-            ExitReason::Deleted | ExitReason::Dropped | ExitReason::Expired => return,
         }
         self.add_labels(record.job, &exit.labels);
         if !self.needs_framework_ids() {
@@ -313,6 +320,29 @@ impl Successors {
                 .add_unreadable(record.job, exit.body_bytes, record.at);
             if exit.body_bytes <= self.rerun_bytes_max {
                 self.latest_unreadable = self.latest_unreadable.max(Some(record.job));
+            }
+        }
+    }
+
+    fn add_discarded(&mut self, stored: &StoredRecord, exit: &MessageExit) {
+        let job = stored.record.job;
+        if let Some(original) = original_of(&exit.labels) {
+            self.index.add(job, Link::CopyOf(original));
+            if self.has_copy.contains_key(&original) {
+                let latest = self.discarded_copies.entry(original).or_insert(job);
+                *latest = job.max(*latest);
+            }
+        }
+        // The job may have run: if a worker deletes a job after its reservation has ended, the
+        // record is the same as if an operator had deleted it.
+        if exit.reason == ExitReason::Deleted
+            && exit.attempts > 0
+            && let Some(id) = identity::framework_id(stored)
+        {
+            self.index.add(job, Link::FrameworkId(&id));
+            if self.latest.contains_key(&id) {
+                let latest = self.latest_deleted.entry(id).or_insert(job);
+                *latest = job.max(*latest);
             }
         }
     }

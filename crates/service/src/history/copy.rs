@@ -3,31 +3,29 @@
 use trellis_api::{
     Code, Problem, Request,
     copy::{CopiedMessage, MessageEdit},
-    failed_jobs::{DEADLINE_ADVICE, DEADLINE_FIELD},
     fields::{check_length, message_id, parse_id},
     history::RESENT_FROM,
-    job::is_past_deadline,
     routes,
 };
 use trellis_node::{MessageHistory, PinnedBody};
-use trellis_queue::managed::{FailureResolution, Message, MessageView, SendCommand};
+use trellis_queue::managed::{Message, MessageView};
 use trellis_types::{JobId, Seconds, TubeName, limits};
 
 use super::{
+    originals::{check_deadline, copy_of, require_unresolved},
     render::coverage,
     report::amended_exit,
-    resend::{body_not_kept, copy_of},
+    sender::Sender,
 };
 use crate::{
     budget::Permit,
     context::Context,
-    failed_jobs::resolve::resolve_id,
-    idempotency::request_id,
+    idempotency::{refuse_key, request_id},
     local::{LocalQueues, StateView},
     messages::{
         put::insert,
         render::read_body,
-        send::{check_labels, decode_body, submit},
+        send::{check_labels, decode_body},
     },
 };
 
@@ -39,18 +37,10 @@ struct Draft {
     /// The queue or plain tube that will receive it.
     target: TubeName,
     message: Message,
-    origin: Origin,
+    /// Whether the original is still in a queue.
+    is_live: bool,
     /// Covers the memory of the body.
     _permit: Permit,
-}
-
-/// The state of the original.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
-    Live,
-    Finished,
-    /// A failed job that nobody has retried or dismissed.
-    Unresolved,
 }
 
 pub(crate) async fn copy(
@@ -72,9 +62,13 @@ pub(crate) async fn copy(
         let sent = idempotency_key.and_then(|key| machine.sent_earlier(&target, key));
         (machine.is_queue(&target), sent)
     })?;
+    let unresolved = draft
+        .as_ref()
+        .is_ok_and(|draft| draft.message.resolves.is_some());
     let respond = |id: Option<String>| CopiedMessage {
         queue: target.to_string(),
         managed,
+        unresolved,
         id,
     };
     // A retry must return its copy even if the original has gone since.
@@ -87,6 +81,12 @@ pub(crate) async fn copy(
             "{id} is a dead letter of the queue {target}, which has been deleted: create that queue again"
         );
         return Err(Problem::new(Code::QueueNotFound, detail));
+    }
+    if !managed {
+        refuse_key(cx, "a copy into a plain tube")?;
+    }
+    if edit.if_unresolved {
+        require_unresolved(&mut draft.message)?;
     }
     if let Some(text) = &edit.body_base64 {
         replace_body(cx.local, &mut draft, managed, &decode_body(text)?)?;
@@ -104,10 +104,7 @@ pub(crate) async fn copy(
         };
     }
     let calendar = cx.local.read_local(|replica| replica.calendar())?;
-    if is_past_deadline(message.content(), calendar.unix_ms(calendar.now)) {
-        let detail = format!("cannot send a copy of {id}: {DEADLINE_ADVICE}");
-        return Err(Problem::new(Code::NotKept, detail).with_field(DEADLINE_FIELD));
-    }
+    check_deadline(&message, &id, calendar)?;
     if !managed {
         let body = message.body.slice_ref(message.content());
         let delay = Seconds(edit.delay_s.unwrap_or(0));
@@ -116,18 +113,8 @@ pub(crate) async fn copy(
         let copy = insert(cx, target.clone(), message.priority, delay, ttr, body).await?;
         return Ok(respond(Some(message_id(copy))));
     }
-    let send = SendCommand {
-        tube: target.clone(),
-        idempotency_key,
-        messages: vec![message],
-    };
-    let mut sent = submit(cx.local, send).await?;
-    if draft.origin == Origin::Unresolved {
-        // The copy exists, so the request has succeeded. If this fails, the leader's background
-        // check (`failed_jobs::review`) resolves the original later.
-        drop(resolve_id(cx.local, &queue, job, FailureResolution::Resent).await);
-    }
-    Ok(respond(sent.messages.pop().and_then(|copy| copy.id)))
+    let copy = Sender::new(cx, &target)?.send_copy(message, idempotency_key);
+    Ok(respond(Some(message_id(copy.await?))))
 }
 
 /// Returns an unedited copy of a message, dead letter or finished message of `queue`.
@@ -174,7 +161,7 @@ async fn copy_of_live(
             is_copy: true,
             ..Message::new(stored, view.priority, 0)
         },
-        origin: Origin::Live,
+        is_live: true,
         _permit: permit,
     })
 }
@@ -187,26 +174,25 @@ async fn copy_of_finished(
     let name = queue.clone();
     let read_state = move |replica: &StateView<'_>| {
         let covered = coverage(&name, replica.machine.history(&name), replica.calendar());
-        (replica.machine.history_segments(&name), covered.summary)
+        (
+            replica.machine.history_segments(&name),
+            covered.summary,
+            replica.now,
+        )
     };
-    let read = move |(segments, covered): (Vec<_>, String), reader: &MessageHistory| {
-        Ok((amended_exit(reader, &segments, job)?, covered))
+    let read = move |(segments, covered, now): (Vec<_>, String, _), reader: &MessageHistory| {
+        Ok((amended_exit(reader, &segments, job)?, covered, now))
     };
-    let (found, covered) = local.read_history(read_state, read).await?;
+    let (found, covered, now) = local.read_history(read_state, read).await?;
     let id = message_id(job);
     let Some((stored, resolution)) = found else {
         let detail = format!("{id} is neither in {queue} nor in its history: {covered}");
         return Err(Problem::new(Code::NotKept, detail));
     };
-    let origin = if stored.record.is_failed_job() && resolution.is_none() {
-        Origin::Unresolved
-    } else {
-        Origin::Finished
-    };
     Ok(Draft {
         target: queue.clone(),
-        message: copy_of(stored).ok_or_else(|| body_not_kept(&id))?,
-        origin,
+        message: copy_of(stored, resolution, now)?,
+        is_live: false,
         _permit: Permit::default(),
     })
 }
@@ -265,7 +251,7 @@ fn edit_attributes(draft: &mut Draft, edit: &MessageEdit, id: &str) -> Result<()
         // As in a resend, this label is left out if it does not fit.
         let mut marked = labels.clone();
         marked.insert(RESENT_FROM.to_owned(), id.to_owned());
-        if draft.origin != Origin::Live
+        if !draft.is_live
             && let Ok(marked) = check_labels(marked)
         {
             message.labels = marked;

@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, VecDeque},
     io,
 };
 
@@ -11,12 +11,11 @@ use trellis_api::{
     Problem, Request,
     fields::message_id,
     job::NO_NAME,
-    messages::MessageState,
     names::{JobError, JobName, JobNames},
     routes,
-    search::Filter,
 };
-use trellis_queue::managed::AttemptOutcome;
+use trellis_node::PinnedBody;
+use trellis_queue::managed::{AttemptOutcome, MessageView, Phase};
 use trellis_types::{JobId, Timestamp, TubeName};
 
 use super::{
@@ -26,20 +25,15 @@ use super::{
 use crate::{
     context::Context,
     failed_jobs::scan::{QueueHistory, read_queue_history},
-    local::LocalQueues,
+    local::{LocalQueues, StateView},
     messages::{
-        scan::{BODIES_PER_READ, READ_BYTES_MAX, Scan, with_names},
+        scan::{BODIES_PER_READ, READ_BYTES_MAX, read_cost, with_names},
         search::EXAMINED_MAX,
     },
 };
 
 /// Failures matter most, so their states are scanned before the limit on bytes can be reached.
-const STATES: [MessageState; 4] = [
-    MessageState::Dead,
-    MessageState::InFlight,
-    MessageState::Delayed,
-    MessageState::Ready,
-];
+const PHASES: [Phase; 4] = [Phase::Dead, Phase::InFlight, Phase::Delayed, Phase::Ready];
 const RECORDS_MAX: usize = 50_000;
 const NAMES_RETURNED_MAX: usize = 100;
 
@@ -93,6 +87,26 @@ pub(crate) async fn list(
     read_queue_history(cx.local, &queue, read).await
 }
 
+/// Takes the first of the `ids`, and returns those that the queue still has.
+fn next_page(
+    replica: &StateView<'_>,
+    queue: &TubeName,
+    ids: &mut VecDeque<JobId>,
+) -> Vec<(MessageView, PinnedBody)> {
+    let mut views = Vec::new();
+    let mut bytes = 0;
+    while views.len() < BODIES_PER_READ
+        && bytes < READ_BYTES_MAX
+        && let Some(job) = ids.pop_front()
+    {
+        if let Some(view) = replica.message(job).filter(|view| view.belongs_to(queue)) {
+            bytes += view.body_bytes as usize;
+            views.push(view);
+        }
+    }
+    replica.with_bodies(views)
+}
+
 impl Tally {
     fn group_of(&mut self, job: JobId, name: &str) -> &mut Group {
         let index = *self.by_name.entry(name.to_owned()).or_insert_with(|| {
@@ -116,30 +130,44 @@ impl Tally {
         known: &mut KnownNames,
     ) -> Result<(), Problem> {
         known.start_scan();
+        // One read lists the IDs of all states, so that a job that changes its state counts once.
+        let name = queue.clone();
+        let list_ids = move |replica: &StateView<'_>| {
+            replica.machine.tube_id(&name)?;
+            let ids_in = |phase| {
+                let ids = replica.machine.message_ids(&name, phase);
+                ids.take(EXAMINED_MAX + 1).collect::<VecDeque<_>>()
+            };
+            Some((PHASES.map(ids_in), replica.now))
+        };
+        let (lists, now) = local.read_queue(queue, list_ids).await?;
         let mut bytes = 0;
-        for state in STATES {
-            let mut scan = Scan::start(local, queue, state).await?;
-            loop {
-                let page = scan
-                    .next_page(&Filter::default(), (BODIES_PER_READ, EXAMINED_MAX))
-                    .await?;
+        for mut ids in lists {
+            self.is_cut |= ids.len() > EXAMINED_MAX;
+            ids.truncate(EXAMINED_MAX);
+            while !ids.is_empty() {
+                let name = queue.clone();
+                let read =
+                    move |replica: &StateView<'_>| (next_page(replica, &name, &mut ids), ids);
+                let page;
+                (page, ids) = local.read_page_after(now, read).await?;
+                bytes += read_cost(&page);
                 for (view, name) in with_names(local, page, known).await? {
                     let group = self.group_of(view.job, &name);
-                    group.add_error(view.job, view.error, Timestamp(0));
-                    *match state {
-                        MessageState::Ready => &mut group.counts.ready,
-                        MessageState::Delayed => &mut group.counts.delayed,
-                        MessageState::InFlight => &mut group.counts.in_flight,
-                        MessageState::Dead => &mut group.counts.dead,
+                    *match view.phase {
+                        _ if view.queue != *queue => &mut group.counts.dead,
+                        Phase::Ready => &mut group.counts.ready,
+                        Phase::Delayed => &mut group.counts.delayed,
+                        Phase::InFlight => &mut group.counts.in_flight,
+                        Phase::Dead => &mut group.counts.dead,
                     } += 1;
+                    group.add_error(view.job, view.error, Timestamp(0));
                 }
-                let has_room = scan.examined < EXAMINED_MAX && bytes + scan.bytes < READ_BYTES_MAX;
-                if scan.next.is_none() || !has_room {
+                if bytes >= READ_BYTES_MAX {
                     break;
                 }
             }
-            bytes += scan.bytes;
-            self.is_cut |= scan.next.is_some();
+            self.is_cut |= !ids.is_empty();
         }
         Ok(())
     }

@@ -96,7 +96,7 @@ pub(super) fn message(
     Some(message)
 }
 
-pub(super) fn outcome(reason: &ExitReason) -> ExitOutcome {
+pub(crate) fn outcome(reason: &ExitReason) -> ExitOutcome {
     match reason {
         ExitReason::Done => ExitOutcome::Done,
         ExitReason::Dropped => ExitOutcome::Dropped,

@@ -1,4 +1,4 @@
-//! Searches a queue: first its live messages, state by state, and then its message history.
+//! Searches a queue: first its live messages, and then its message history.
 //!
 //! The work of one request is bounded, so a page may be short or empty and still have a cursor from
 //! which the client continues.
@@ -28,7 +28,9 @@ use crate::{
             READ_BYTES_MAX, SEEK_COST_BYTES, examine_bodies, listed_bytes, page_bytes_max,
             read_cost, reserve_page, stored_bytes, within_read_limit,
         },
-        search::{EXAMINED_MAX, SearchPosition, is_left_to_source, search as search_state},
+        search::{
+            EXAMINED_MAX, SearchPosition, is_left_to_source, search as search_state, search_by_id,
+        },
     },
 };
 
@@ -48,7 +50,7 @@ const REQUEST_EXAMINED_MAX: usize = 100_000;
 #[derive(Clone, Copy, Debug)]
 enum SearchCursor {
     /// Among the live messages, with an index into [`STATES`] and the position in that state. If
-    /// the query has IDs, the index refers to those instead.
+    /// the query has IDs, the index refers to those instead. A search of all states stays at 0.
     Live(usize, SearchPosition),
     /// At a record of the history segment with this number, or at the start of the next older
     /// segment if that one is gone.
@@ -283,8 +285,7 @@ impl Search {
         Ok(())
     }
 
-    /// Collects matching live messages. One read covers as many states as its limits allow, because
-    /// a message that changes its state between two reads could be missed.
+    /// Collects matching live messages.
     fn candidates(
         &self,
         replica: &StateView<'_>,
@@ -309,6 +310,8 @@ impl Search {
             }
         };
         let (mut views, mut examined, mut next) = (Vec::new(), 0, HISTORY_START);
+        let bytes_max = page_bytes_max(self.query.list.encoding);
+        let keys = self.query.list.filter.key.as_deref().into();
         // Each ID takes a read of its own, so that the page can end after any large body.
         if let Some(&job) = self.query.ids.iter().nth(first_state) {
             if first_state + 1 < self.query.ids.len() {
@@ -317,14 +320,26 @@ impl Search {
             let view = replica.message(job).filter(|view| view.belongs_to(queue));
             examined = usize::from(view.is_some());
             views.extend(view.filter(|view| matches(view) && self.query.includes(state_of(view))));
+        } else if STATES.iter().all(|state| self.query.includes(*state))
+            && first_state == 0
+            && position.is_by_id()
+        {
+            let found = within_read_limit((limit, EXAMINED_MAX), bytes_max, |bounds| {
+                Some(search_by_id(
+                    replica, queue, keys, position, bounds, matches,
+                ))
+            })?;
+            views = found.messages;
+            examined = found.examined;
+            next = found
+                .next
+                .map_or(HISTORY_START, |position| SearchCursor::Live(0, position));
         } else {
-            let bytes_max = page_bytes_max(self.query.list.encoding);
             let states = STATES.into_iter().enumerate().skip(first_state);
             for (index, state) in states.filter(|(_, state)| self.query.includes(*state)) {
                 let bounds = (limit - views.len(), EXAMINED_MAX - examined);
                 let start = std::mem::take(&mut position);
                 let found = within_read_limit(bounds, bytes_max, |bounds| {
-                    let keys = self.query.list.filter.key.as_deref().into();
                     search_state(replica, queue, state, keys, start, bounds, matches)
                 })?;
                 views.extend(found.messages);

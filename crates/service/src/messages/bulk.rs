@@ -64,10 +64,7 @@ pub(crate) async fn act(
                 .map_err(|denied| denied.with_advice(advice))?;
         }
         BulkOperation::Release => {
-            let level = cx
-                .local
-                .read_local(|replica| replica.machine.feature_level())?;
-            if !Feature::LongOrphans.is_enabled_at(level) {
+            if !Feature::LongOrphans.is_enabled_at(cx.local.feature_level()?) {
                 let detail =
                     "releasing jobs needs the upgraded cluster; see `trellis upgrade finish`";
                 return Err(Problem::new(Code::UpgradeUnfinished, detail));

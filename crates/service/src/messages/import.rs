@@ -3,6 +3,7 @@
 use trellis_api::{
     Code, Problem, Request,
     fields::{check_length, check_range, parse_queue},
+    history::RESENT_FROM,
     import::{DeadLetterOrigin, IMPORTED_BYTES_MAX, IMPORTED_MESSAGE_BYTES_MAX, ImportedMessage},
     messages::DeathReason,
     routes,
@@ -79,7 +80,7 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
         priority,
         delay_ms,
         key,
-        labels,
+        mut labels,
         attempt,
         failures,
         error,
@@ -88,6 +89,8 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
         died,
         sqs,
     } = message;
+    // The label names a message of the source. Here, that ID may belong to an unrelated failed job.
+    labels.remove(RESENT_FROM);
     if let Some(key) = &key {
         check_length("key", key, 1..=limits::KEY_BYTES_MAX)?;
     }
@@ -128,6 +131,7 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
         trailer_bytes,
         keeps_key_order: false,
         is_copy: false,
+        resolves: None,
         ttr: None,
         priority: Priority(priority.unwrap_or(limits::MESSAGE_PRIORITY_DEFAULT)),
         delay_ms,

@@ -15,12 +15,13 @@ use trellis_queue::{
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 
 use super::send::decode_body;
-use crate::{context::Context, queues::share::claim_tube};
+use crate::{context::Context, idempotency::refuse_key, queues::share::claim_tube};
 
 pub(crate) async fn put(
     cx: &Context<'_>,
     request: Request<routes::PutJob>,
 ) -> Result<InsertedJob, Problem> {
+    refuse_key(cx, "a put")?;
     let (tube, job) = (request.path, request.body);
     let body = decode_body(&job.body_base64)?;
     let (found, max) = (
@@ -65,9 +66,9 @@ pub(crate) async fn insert(
         Ok(Some(error @ (QueueError::QueueFull | QueueError::KeyFull))) => {
             cx.local.send_problem(&tube, &message, error)
         }
-        _ => Problem::new(
+        _ => cx.local.with_space_of_failed_jobs(Problem::new(
             Code::QueueFull,
             "the job was refused, because the tube or the cluster is at one of its limits",
-        ),
+        )),
     })
 }

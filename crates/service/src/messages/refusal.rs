@@ -28,6 +28,7 @@ impl LocalQueues {
                  `trellis queues dead-letters {}` lists",
                 shell_word(queue)
             )),
+            _ if error == QueueError::StorageLow => self.with_space_of_failed_jobs(problem),
             _ => problem,
         }
     }

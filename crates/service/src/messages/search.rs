@@ -5,12 +5,15 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 use trellis_api::{Problem, messages::MessageState, search::Filter};
 use trellis_queue::{KeyFilter, MessageCursor, managed::MessageView};
-use trellis_types::TubeName;
+use trellis_types::{JobId, TubeName};
 
 use crate::local::StateView;
 
 /// The most messages that one read examines, because `apply` is blocked meanwhile.
 pub(crate) const EXAMINED_MAX: usize = 10_000;
+
+/// The [`MessageCursor::primary`] of a position of [`search_by_id`].
+const BY_ID: u64 = 1;
 
 /// The position of a search within one state. Dead messages are searched first in the queue, then
 /// in its dead-letter queue.
@@ -21,6 +24,11 @@ pub(crate) struct SearchPosition {
 }
 
 impl SearchPosition {
+    /// Whether [`search_by_id`] can continue here, or has not begun.
+    pub(crate) fn is_by_id(self) -> bool {
+        self.cursor.is_none_or(|cursor| cursor.primary == BY_ID)
+    }
+
     /// Skips the rest of the queue's own dead messages.
     pub(crate) fn in_dead_letter_queue(self) -> Self {
         Self {
@@ -109,6 +117,35 @@ pub(crate) fn search(
         });
     }
     Some(found)
+}
+
+/// As [`search`], for all states at once, in the order of the IDs. This misses no message that
+/// changes its state between two pages.
+pub(crate) fn search_by_id(
+    replica: &StateView<'_>,
+    queue: &TubeName,
+    keys: KeyFilter<'_>,
+    position: SearchPosition,
+    bounds: (usize, usize),
+    matches: impl Fn(&MessageView) -> bool,
+) -> SearchPage {
+    let first = JobId(position.cursor.map_or(0, |cursor| cursor.job));
+    let matches = |view: &MessageView| matches(&replica.visibility.redact(view));
+    let list = replica
+        .machine
+        .messages_by_id(queue, keys, first, bounds, matches);
+    let redact = |view| replica.visibility.redact(view).into_owned();
+    SearchPage {
+        messages: list.messages.iter().map(redact).collect(),
+        next: list.next.map(|cursor| SearchPosition {
+            in_dead_letter_queue: false,
+            cursor: Some(MessageCursor {
+                primary: BY_ID,
+                ..cursor
+            }),
+        }),
+        examined: list.examined,
+    }
 }
 
 /// As [`search`], for the messages that have a key, in one phase or in all. The messages of each

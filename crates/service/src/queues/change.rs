@@ -70,7 +70,12 @@ pub(super) fn apply(
             } else {
                 previous
             };
+            // Resetting these would delete the failed jobs.
+            let current = previous.map_or(&defaults, |queue| &queue.policy);
             Policy {
+                history: current.history,
+                history_bytes: current.history_bytes,
+                failed_history: current.failed_history,
                 concurrency,
                 exhausted: unconverted.map_or(defaults.exhausted, |queue| queue.policy.exhausted),
                 ..defaults

@@ -9,7 +9,7 @@ use trellis_api::{
     tokens::Access,
 };
 use trellis_queue::{
-    Machine,
+    Feature, Machine,
     managed::{Policy, QueueError, SetQueue},
 };
 use trellis_types::{TubeName, limits, shell_word};
@@ -121,7 +121,7 @@ fn checked_command(
     let mut command = SetQueue {
         tube: name,
         version: Some(0),
-        policy: default_policy(),
+        policy: default_policy(Feature::LastingFailedJobs.is_enabled_at(machine.feature_level())),
         salt: rand::random(),
         queues_max: None,
         annotations: Bytes::new(),

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use trellis_api::{Code, Precondition, Problem, Request, routes};
-use trellis_queue::managed::{DropQueue, Purge, QueueError};
-use trellis_types::TubeName;
+use trellis_api::{Code, Precondition, Problem, Request, queues::FAILED_JOBS_FIELD, routes};
+use trellis_queue::{
+    Feature,
+    managed::{DropQueue, Purge, QueueError},
+};
+use trellis_types::{Timestamp, TubeName};
 
 use crate::{context::Context, local::LocalQueues, messages::selections::Selection};
 /// How long one request waits for a deletion to finish.
@@ -35,7 +38,7 @@ pub(crate) async fn delete(
             DeletableMessages::Selected(Box::new(Selection::parse(cx.local, text, &name)?))
         }
     };
-    remove(cx.local, &name, precondition, contents).await
+    remove(cx.local, &name, precondition, contents, !query.failed_jobs).await
 }
 
 /// Deletes a queue with all its messages, including those in flight.
@@ -43,7 +46,14 @@ pub async fn delete_queue_and_messages(
     local: &LocalQueues,
     name: &TubeName,
 ) -> Result<(), Problem> {
-    remove(local, name, Precondition::Exists, DeletableMessages::All).await
+    remove(
+        local,
+        name,
+        Precondition::Exists,
+        DeletableMessages::All,
+        false,
+    )
+    .await
 }
 
 /// Deletes a queue, after which its name refers to a plain tube again. The conditions that can
@@ -53,6 +63,7 @@ async fn remove(
     name: &TubeName,
     precondition: Precondition,
     contents: DeletableMessages,
+    spares_failed_jobs: bool,
 ) -> Result<(), Problem> {
     if let DeletableMessages::Selected(selection) = &contents
         && selection.deleting.is_some()
@@ -63,8 +74,14 @@ async fn remove(
     let managed = view.and_then(|view| view.managed);
     let managed = managed.ok_or_else(|| Problem::no_queue(name.as_str()))?;
     precondition.check(managed.version)?;
+    let command = DropQueue {
+        tube: name.clone(),
+        version: Some(managed.version),
+        purge: None,
+        spares_failed_jobs,
+    };
     let (mut selection, arrivals) = match contents {
-        DeletableMessages::None => return drop_queue(local, name, managed.version, None).await,
+        DeletableMessages::None => return drop_queue(local, command).await,
         _ if managed.dead_letter_sources > 0 => return Err(QueueError::InUse.into()),
         DeletableMessages::All => (Selection::of_all(local, name).await?, None),
         DeletableMessages::Selected(mut selection) => {
@@ -77,11 +94,8 @@ async fn remove(
             (*selection, Some(managed.totals.arrivals()))
         }
     };
-    let started = drop_queue(local, name, managed.version, Some(Purge { arrivals })).await;
-    started.map_err(|problem| match problem.code() {
-        Code::NotEmpty => not_all_selected(),
-        _ => problem,
-    })?;
+    let purge = Some(Purge { arrivals });
+    drop_queue(local, DropQueue { purge, ..command }).await?;
     selection.deleting = Some(managed.version);
     wait_until_deleted(local, &selection).await
 }
@@ -106,16 +120,22 @@ async fn wait_until_deleted(local: &LocalQueues, selection: &Selection) -> Resul
     Ok(())
 }
 
-async fn drop_queue(
-    local: &LocalQueues,
-    name: &TubeName,
-    version: u64,
-    purge: Option<Purge>,
-) -> Result<(), Problem> {
-    let drop = DropQueue {
-        purge,
-        tube: name.clone(),
-        version: Some(version),
+async fn drop_queue(local: &LocalQueues, command: DropQueue) -> Result<(), Problem> {
+    let problem = match local.execute(command.clone()).await {
+        Err(problem) if problem.code() == Code::NotEmpty => problem,
+        result => return result,
     };
-    local.execute(drop).await
+    let name = &command.tube;
+    let count = local.read_local(|replica| replica.machine.failed_jobs(name, Timestamp(0)))?;
+    let has_guard = Feature::LastingFailedJobs.is_enabled_at(local.feature_level()?);
+    if count > 0 && command.spares_failed_jobs && has_guard {
+        let detail = format!(
+            "the queue has unresolved failed jobs ({count}), so nothing was deleted: retry or dismiss them, or add failed_jobs=true"
+        );
+        return Err(Problem::new(Code::NotEmpty, detail).with_field(FAILED_JOBS_FIELD));
+    }
+    Err(match command.purge {
+        Some(_) => not_all_selected(),
+        None => problem,
+    })
 }

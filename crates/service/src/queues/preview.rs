@@ -92,14 +92,17 @@ pub(crate) async fn preview(
         (policy.history, bytes)
     };
     let (old, new) = (history_limits(&before), history_limits(&policy));
+    let level = cx.local.feature_level()?;
+    let failed_job_period = policy.failed_job_period(level);
     let has_less_history =
-        new.0 < old.0 || new.1 < old.1 || policy.failed_job_period() < before.failed_job_period();
+        new.0 < old.0 || new.1 < old.1 || failed_job_period < before.failed_job_period(level);
     let now = cx.local.catch_up().await?;
     let soon = now.after(EXPIRY_LOOKAHEAD);
     let mut preview = Preview {
         settings: Some(Settings::from(&policy)),
         starts_dropping,
         same_headers,
+        keeps_failed_jobs: failed_job_period == Some(Policy::NO_PERIOD),
         ..Preview::default()
     };
     if has_less_history {

@@ -353,6 +353,7 @@ pub(crate) async fn delete(
             tube: own_name,
             version: None,
             purge: None,
+            spares_failed_jobs: true,
         };
         // The schedule is deleted either way. A queue that still has messages to deliver is removed
         // later.

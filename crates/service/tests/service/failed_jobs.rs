@@ -5,7 +5,7 @@ use trellis_api::{RawRequest, failed_jobs::PAGE_JOBS_MAX, fields::parse_json};
 use trellis_queue::managed::ReviewNeed;
 use trellis_service::{Caller, review_failed_jobs};
 
-use crate::fixture::Group;
+use crate::{fixture::Group, json::call};
 
 /// A client for the queue `far`, which has the settings that `trellis tubes convert` applies. In
 /// tests with two Raft groups, the queue is on the second group.
@@ -574,4 +574,144 @@ fn one_search_finds_several_uuids_in_waiting_and_finished_jobs() {
         .map(|message| message["uuids"].clone())
         .collect();
     assert_eq!(uuids, json!([[uuid(1), uuid(3)], [uuid(2)], [uuid(1)]]));
+}
+
+#[test]
+fn a_plain_put_or_delete_loses_no_failed_job() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    tube.call(
+        "PATCH",
+        "",
+        json!({"history_bytes": 1 << 20, "failed_history_s": 7_200}),
+    );
+    tube.fail(job("Charge", 1));
+    let settings = &tube.call("PUT", "", json!({"max_messages": 5}))["settings"];
+    let kept = ["history_s", "history_bytes", "failed_history_s"].map(|name| &settings[name]);
+    assert_eq!(json!(kept), json!([3_600, 1 << 20, 7_200]));
+
+    let delete = |query: &str| call(&group, &format!("DELETE queues/far{query}"), &Value::Null);
+    assert_eq!(delete("")["field"], "failed_jobs");
+    tube.send(json!(1));
+    let selected = tube.call("POST", "/selections", json!({"all": true}));
+    let selection = selected["selection"].as_str().expect("a selection");
+    assert_eq!(
+        delete(&format!("?selection={selection}"))["field"],
+        "failed_jobs"
+    );
+    tube.assert_unresolved(1);
+    assert_eq!(tube.get("")["ready"], 1);
+    assert_eq!(
+        delete(&format!("?selection={selection}&failed_jobs=true")),
+        Value::Null
+    );
+}
+
+#[test]
+fn a_retry_and_a_dismissal_claim_each_job_once() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    for uuid in 0..20 {
+        tube.fail(job("Charge", uuid));
+    }
+    let caller = Caller::node();
+    let requests = ["retry", "dismiss", "retry"].map(|verb| {
+        request(
+            "POST",
+            &format!("/failed-jobs/{verb}"),
+            &json!({"all": true}),
+        )
+    });
+    let calls = requests
+        .iter()
+        .map(|raw| group.service.call_raw(&caller, raw));
+    let responses = group.run(futures::future::join_all(calls));
+    let done = |index: usize| {
+        let progress: Value = parse_json(responses[index].body()).expect("JSON");
+        progress["done"].as_u64().expect("a count")
+    };
+    assert_eq!(done(0) + done(1) + done(2), 20);
+    assert_eq!(tube.get("")["ready"], done(0) + done(2));
+}
+
+#[test]
+fn only_a_copy_that_requires_an_unresolved_job_is_refused_after_a_retry() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    let id = tube.fail(job("Charge", 1));
+    let copy = |edit| {
+        call(
+            &group,
+            &format!("POST queues/far/messages/{id}/copy"),
+            &edit,
+        )
+    };
+    assert_eq!(copy(json!({"dry_run": true}))["unresolved"], true);
+    assert!(copy(json!({"if_unresolved": true}))["id"].is_string());
+    tube.assert_unresolved(0);
+    assert_eq!(copy(json!({"if_unresolved": true}))["code"], "conflict");
+    assert!(copy(json!({}))["id"].is_string());
+    tube.call("POST", &format!("/messages/{id}/resend"), Value::Null);
+    assert_eq!(tube.get("")["ready"], 3);
+}
+
+#[test]
+fn no_copy_overtakes_a_refused_one_of_its_key() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    let fail = |uuid: u32, padding: usize| {
+        let body = json!({"displayName": "x".repeat(padding), "uuid": uuid.to_string()});
+        tube.call("POST", "/messages", json!({"body": body, "key": "ann"}));
+        tube.work(Some(json!({"error": "declined"})));
+    };
+    for (uuid, padding) in [(1, 1_000), (2, 1), (3, 1)] {
+        fail(uuid, padding);
+    }
+    let retry = |selection| call(&group, "POST queues/far/failed-jobs/retry", &selection);
+    tube.call(
+        "PATCH",
+        "",
+        json!({"max_bytes": 500, "per_key": {"ordered": true}}),
+    );
+    assert_eq!(retry(json!({"all": true}))["code"], "queue_full");
+    assert_eq!(tube.get("")["ready"], 0);
+
+    // The key gets room between two pages.
+    tube.call(
+        "PATCH",
+        "",
+        json!({"max_bytes": null, "per_key": {"max_messages": 1}}),
+    );
+    let first = retry(json!({"all": true, "limit": 2}));
+    tube.work(None);
+    let second = retry(json!({"all": true, "limit": 2, "cursor": first["next"]}));
+    assert_eq!(json!([first["done"], second["done"]]), json!([1, 0]));
+    assert_eq!(second["full_keys"][0]["first_id"], "msg_3");
+}
+
+#[test]
+fn resolved_jobs_do_not_hide_the_causes_of_older_ones() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    tube.fail(job("Rare", 0));
+    // These exceed the 64 MiB that a list of causes reads.
+    for uuid in 1..560 {
+        tube.send(
+            json!({"displayName": "Common", "uuid": uuid.to_string(), "x": "x".repeat(120_000)}),
+        );
+        tube.work(Some(json!({"error": "no mail server"})));
+    }
+    let selection = json!({"filter": {"name": "Common"}});
+    while tube.call("POST", "/failed-jobs/dismiss", selection.clone())["done"] != 0 {}
+    tube.assert_unresolved(1);
+}
+
+#[test]
+fn an_imported_copy_resolves_no_job_of_the_target() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    let id = tube.fail(job("Charge", 1));
+    let imported = json!({"body_base64": "MQ==", "labels": {"resent_from": id}});
+    tube.call("POST", "/import", json!({"messages": [imported]}));
+    assert_eq!(tube.retry(json!({"all": true})), json!([1, 0, 0]));
 }

@@ -20,6 +20,7 @@ mod provisional;
 mod reports;
 mod resend;
 mod schedules;
+mod search;
 mod settings;
 mod shares;
 mod sqs_settings;

@@ -124,3 +124,71 @@ fn a_full_queue_ends_the_batch() {
     assert_eq!(refusal["code"], "queue_full");
     assert_eq!(copied(&group, "q"), ["msg_1"]);
 }
+
+#[test]
+fn two_operators_who_resend_the_same_matches_send_one_copy_of_each() {
+    let group = Group::start();
+    call(&group, "PUT queues/q", &json!({"history_s": 3_600}));
+    let ids = finish(&group, "q", &[Some("ann"), None, Some("ann")], "x");
+    let raw = RawRequest {
+        method: "POST".parse().expect("a method"),
+        body: json!({"all": true}).to_string().into(),
+        ..RawRequest::get("/v1/queues/q/finished/resend?state=done".to_owned())
+    };
+    let callers = [group.caller(&["admin:q"]), Caller::node()];
+    let calls = callers
+        .iter()
+        .map(|caller| group.service.call_raw(caller, &raw));
+    let responses = group.run(futures::future::join_all(calls));
+    assert!(
+        responses
+            .iter()
+            .all(|response| response.status().is_success())
+    );
+    assert_eq!(
+        call(&group, "GET queues/q", &Value::Null)["ready"],
+        ids.len()
+    );
+
+    // A deleted copy stands for its original, and can be sent again itself.
+    call(
+        &group,
+        "POST queues/q/actions",
+        &json!({"action": "delete", "all": true}),
+    );
+    let resend = |state: &str| {
+        let line = format!("POST queues/q/finished/resend?state={state}");
+        let progress = call(&group, &line, &json!({"all": true}));
+        json!([
+            progress["done"],
+            progress["already_resent"],
+            progress["code"]
+        ])
+    };
+    assert_eq!(resend("done"), json!([0, 3, null]));
+    assert_eq!(resend("deleted"), json!([3, 0, null]));
+    assert_eq!(resend("deleted"), json!([0, 3, null]));
+    assert_eq!(resend("moved"), json!([null, null, "malformed"]));
+}
+
+#[test]
+fn a_route_that_cannot_honor_an_idempotency_key_refuses_it() {
+    let group = Group::start();
+    let job = json!({"body_base64": "eA=="});
+    call(&group, "POST queues/plain/put", &job);
+    for (path, body) in [("put", job), ("messages/1/copy", json!({}))] {
+        let mut raw = RawRequest {
+            method: "POST".parse().expect("a method"),
+            body: body.to_string().into(),
+            ..RawRequest::get(format!("/v1/queues/plain/{path}"))
+        };
+        raw.headers
+            .insert(IDEMPOTENCY_KEY, "k".parse().expect("a key"));
+        assert_eq!(
+            group.call_raw(&Caller::node(), &raw).status(),
+            400,
+            "{path}"
+        );
+    }
+    assert_eq!(call(&group, "GET queues/plain", &Value::Null)["ready"], 1);
+}

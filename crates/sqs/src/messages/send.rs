@@ -274,6 +274,7 @@ impl NewMessage {
             delay_ms,
             keeps_key_order: queue.is_fifo(),
             is_copy: false,
+            resolves: None,
             ttr: None,
             position: QueuePosition::Default,
             key: self.message_group_id,

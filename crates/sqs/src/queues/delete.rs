@@ -36,6 +36,7 @@ async fn remove(cx: &Context<'_>, name: &TubeName) -> Result<Option<u64>> {
         tube: name.clone(),
         version: Some(managed.version),
         purge: Some(Purge { arrivals: None }),
+        spares_failed_jobs: false,
     };
     cx.local.execute(drop).await.map_err(|problem| match problem.code() {
         Code::InUse => Kind::ServiceUnavailable.error("a source of this dead-letter queue is new or is still being deleted: retry the request"),

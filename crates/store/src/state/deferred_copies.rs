@@ -20,7 +20,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use rocksdb::{DB, IteratorMode, ReadOptions, WriteBatch};
-use trellis_queue::Key;
 use trellis_rpc::{
     codec::history::{self, RecordId},
     pb::{DeferredCopy, HistoryRecord, RecordLocation},
@@ -28,9 +27,7 @@ use trellis_rpc::{
 use trellis_types::JobId;
 
 use super::loading::read_body;
-use super::schema::{
-    BODIES_CF, COPY_PREFIX, HISTORY_CF, META_CF, copy_key, decode_job_key, locate_row,
-};
+use super::schema::{BODIES_CF, COPY_PREFIX, HISTORY_CF, META_CF, copy_key, decode_job_key};
 use crate::{codec, rocks};
 
 /// The value prefix of a history record that still lacks its job's body. It is unambiguous, because
@@ -184,15 +181,14 @@ impl DeferredCopies {
 
     /// Adds the history records of `copy`, which now include the body, to `batch`. After `copy` was
     /// prepared, the writer may have changed the job's marker (its list of records that lack the
-    /// body) or deleted the records' history segments, so both are checked again.
+    /// body) or deleted the records, so both are checked again.
     fn finish(&self, db: &DB, copy: PreparedCopy, batch: &mut WriteBatch) -> io::Result<()> {
         let PreparedCopy { job, records } = copy;
         let mut marker = self.marker(db, job)?.unwrap_or_default();
         for (location, value) in records {
             marker.records.retain(|other| *other != location);
-            let (family, segment_key) = locate_row(Key::HistorySegment(location.segment));
             if let Some(value) = value
-                && get(db, family, segment_key)?.is_some()
+                && get(db, HISTORY_CF, record_key(job, location))?.is_some()
             {
                 batch.put_cf(
                     &rocks::family(db, HISTORY_CF)?,

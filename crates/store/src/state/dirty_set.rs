@@ -20,7 +20,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use trellis_consensus::{Membership, Position};
-use trellis_queue::{Change, Key, Machine, Row, managed::FailedJobMove};
+use trellis_queue::{
+    Change, Key, Machine, Row,
+    managed::{FailedJobMove, ResolvedJobRemoval},
+};
 use trellis_types::{JobId, SessionId};
 
 use super::pin_counts::MEMORY_PIN_BYTES_MAX;
@@ -56,6 +59,7 @@ pub(super) struct DirtySet {
     persisted: PersistedIds,
     records: Vec<PendingRecord>,
     moves: Vec<FailedJobMove>,
+    removals: Vec<ResolvedJobRemoval>,
     /// See [`WriteWindow::may_defer_copies`].
     pub(super) may_defer_copies: bool,
 }
@@ -158,6 +162,7 @@ impl DirtySet {
                 }
                 Change::HistoryRecord(_) => {}
                 Change::FailedJobMove(moved) => self.moves.push(*moved),
+                Change::ResolvedJobRemoval(removal) => self.removals.push(*removal),
             }
         }
         for change in changes.extract_if(.., |change| matches!(change, Change::HistoryRecord(_))) {
@@ -214,7 +219,7 @@ impl DirtySet {
     }
 
     pub(super) fn has_records(&self) -> bool {
-        !self.records.is_empty() || !self.moves.is_empty()
+        !self.records.is_empty() || !self.moves.is_empty() || !self.removals.is_empty()
     }
 
     /// Returns when the open window received its first change, or `None` if it has none.
@@ -288,6 +293,7 @@ impl DirtySet {
             deleted_orphans: Vec::new(),
             records: std::mem::take(&mut self.records),
             moves: std::mem::take(&mut self.moves),
+            removals: std::mem::take(&mut self.removals),
             may_defer_copies: self.may_defer_copies,
             bytes: 0,
         };

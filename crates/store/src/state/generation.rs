@@ -220,6 +220,7 @@ impl Generation {
         let meta = &rocks::family(&self.db, META_CF)?;
         let bodies = &rocks::family(&self.db, BODIES_CF)?;
         let mut batch = WriteBatch::with_capacity_bytes(window.bytes);
+        self.remove_resolved_jobs(window, &mut batch)?;
         // RocksDB inserts keys faster in sorted order.
         let mut rows: Vec<_> = window.rows.iter().collect();
         rows.sort_unstable_by_key(|(key, _)| *key);

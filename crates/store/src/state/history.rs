@@ -122,6 +122,26 @@ impl Generation {
         rocks::write_without_wal(&self.db, batch)
     }
 
+    /// Adds the deletion of the resolved jobs that leave their segments in `window` to `batch`.
+    pub(super) fn remove_resolved_jobs(
+        &self,
+        window: &WriteWindow,
+        batch: &mut WriteBatch,
+    ) -> io::Result<()> {
+        for removal in &window.removals {
+            let Some(family) = self.db.cf_handle(HISTORY_CF) else {
+                break;
+            };
+            let snapshot = self.db.snapshot();
+            history::remove_resolved_jobs(
+                *removal,
+                |keys, visit| self.scan_history(&snapshot, keys, visit),
+                |key| batch.delete_cf(&family, key),
+            )?;
+        }
+        Ok(())
+    }
+
     pub(super) fn delete_history_segment(&self, number: u64, batch: &mut WriteBatch) {
         if let Some(family) = self.db.cf_handle(HISTORY_CF) {
             let keys = history::segment_key_range(number);

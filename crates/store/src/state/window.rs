@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use trellis_consensus::{Membership, Position};
 use trellis_queue::Key;
-use trellis_queue::managed::{FailedJobMove, SegmentRecord};
+use trellis_queue::managed::{FailedJobMove, ResolvedJobRemoval, SegmentRecord};
 use trellis_types::JobId;
 
 /// All changes between two applied indexes, with the rows as they are at the later one. Apart from
@@ -35,6 +35,8 @@ pub(crate) struct WriteWindow {
     pub(crate) records: Vec<PendingRecord>,
     /// The failed jobs to copy out of history segments that this window deletes.
     pub(crate) moves: Vec<FailedJobMove>,
+    /// The history segments whose resolved jobs this window deletes.
+    pub(crate) removals: Vec<ResolvedJobRemoval>,
     /// Whether the cluster's feature level allows writing a history record first and adding the
     /// job's body later.
     pub(crate) may_defer_copies: bool,
@@ -56,6 +58,7 @@ impl WriteWindow {
             deleted_orphans: Vec::new(),
             records: Vec::new(),
             moves: Vec::new(),
+            removals: Vec::new(),
             may_defer_copies: false,
             bytes: 0,
         }

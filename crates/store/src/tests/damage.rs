@@ -298,6 +298,7 @@ fn empty_window(node: &Replica) -> crate::state::WriteWindow {
     crate::state::WriteWindow {
         may_defer_copies: false,
         moves: Vec::new(),
+        removals: Vec::new(),
         applied: at(node.next_index - 1),
         membership: Default::default(),
         digest: node.machine.digest(),

@@ -4,8 +4,8 @@ use trellis_consensus::{HistorySource, StateStore as _};
 use trellis_queue::{
     Command, EntryContent, LeaderCommand, Setting,
     managed::{
-        BulkCommand, BulkOperation, Disposition, FailureReport, Policy, SetQueue, SettleCommand,
-        Settlement,
+        BulkCommand, BulkOperation, CheckedExit, Disposition, FailureReport, FailureResolution,
+        Policy, RecordLocation, SetQueue, SettleCommand, Settlement,
     },
 };
 use trellis_rpc::codec::history::{RecordId, decode};
@@ -347,7 +347,7 @@ fn a_failed_job_outlasts_its_segment_and_an_earlier_reader_sees_no_move() {
         report_first_job(&mut node);
         node.apply_commands(vec![delete(JobId(1)), delete(JobId(2))]);
         let reader = has_reader.then(|| node.store.state.bodies().history(&node.machine));
-        let budget = Setting::HistoryBytesMax(node.machine.history_bytes().0 - 1);
+        let budget = Setting::HistoryBytesMax(1);
         node.apply(&trellis_queue::Entry {
             timestamp: node.machine.now(),
             content: EntryContent::Leader(vec![LeaderCommand::Set(budget)]),
@@ -373,6 +373,60 @@ fn a_failed_job_outlasts_its_segment_and_an_earlier_reader_sees_no_move() {
             ["one"]
         );
     }
+}
+
+#[test]
+fn a_resolved_job_leaves_the_disk_although_its_retained_segment_stays() {
+    let dir = uncached_dir();
+    let mut node = replica_with_stored_jobs(&dir, trellis_queue::FEATURE_LEVEL);
+    let settle = |job, attempt, disposition| {
+        let item = Settlement {
+            job,
+            attempt,
+            disposition,
+            response: None,
+        };
+        Command::Settle(Box::new(SettleCommand {
+            tube: tube("mail"),
+            items: vec![item],
+            receipt_handles: false,
+        }))
+    };
+    let wait = |node: &mut Replica, ms| {
+        node.apply(&trellis_queue::Entry {
+            timestamp: node.machine.now().after_ms(ms),
+            content: EntryContent::Leader(Vec::new()),
+        });
+    };
+    for job in [JobId(1), JobId(2)] {
+        let report = Disposition::Report(FailureReport {
+            error: "why".to_owned(),
+            ..FailureReport::default()
+        });
+        node.apply_commands(vec![reserve()]);
+        node.apply_commands(vec![settle(job, 0, report), delete(job)]);
+    }
+    wait(&mut node, 30 * 86_400_000);
+    let (segment, _) = node.machine.history_segments(&tube("mail"))[0];
+    let exit = CheckedExit {
+        location: RecordLocation {
+            segment,
+            position: 0,
+        },
+        checked_at: node.machine.now(),
+        bytes: 3,
+    };
+    let dismissal = Disposition::Resolve(FailureResolution::Dismissed, exit);
+    node.apply_commands(vec![settle(JobId(1), 1, dismissal)]);
+    let kept = |node: &Replica| kept_bodies(&*node.store.state.bodies().history(&node.machine));
+    assert_eq!(kept(&node), ["one", "two"]);
+    wait(&mut node, 120_000);
+    assert_eq!(kept(&node), ["two"]);
+    node.write_all();
+    drop(node);
+    let node = Replica::load(dir.open());
+    assert_eq!(bodies_after_copying(&node), [false; 2]);
+    assert_eq!(kept(&node), ["two"]);
 }
 
 #[test]

@@ -37,6 +37,7 @@ fn send(key: &str) -> Command {
             trailer_bytes: 0,
             keeps_key_order: false,
             is_copy: false,
+            resolves: None,
             ttr: None,
         }],
     }))

@@ -16,6 +16,7 @@ use trellis_cli::{
     output::align_columns,
     queues::backlog,
 };
+use trellis_queue::Feature;
 use trellis_types::{GroupId, SCHEDULE_QUEUE_PREFIX, TubeName, limits, manual_link};
 
 use super::{
@@ -97,6 +98,9 @@ impl Plan {
                 .collect(),
         };
         plan.check_queues(&owners)?;
+        for (name, (route, queue)) in &plan.queues {
+            check_failed_job_period(&overview, name, *route, queue)?;
+        }
         for group in &cluster.groups {
             check_not_stranded(group)?;
             if !reassignment.groups.contains(&group.group) {
@@ -325,6 +329,33 @@ fn check_rule(reassignment: &Reassignment, overview: &GroupsOverview) -> Result<
             "the move would exceed the limit of {} placement rules",
             limits::ROUTING_RULES_MAX
         )));
+    }
+    Ok(())
+}
+
+/// Refuses to move a queue whose failed jobs have no period to a shard that would delete them with
+/// the rest of its history.
+fn check_failed_job_period(
+    overview: &GroupsOverview,
+    name: &TubeName,
+    route: Route,
+    queue: &Queue,
+) -> Result<(), Failure> {
+    let keeps_failed_jobs = |group| {
+        let listed = overview.groups.iter().find(|listed| listed.group == group);
+        let level = listed.and_then(|listed| listed.feature_level);
+        level.is_some_and(|level| Feature::LastingFailedJobs.is_enabled_at(level))
+    };
+    let settings = queue.settings.as_ref();
+    let has_no_period = settings.is_some_and(|settings| {
+        settings.history_s.is_some() && settings.failed_history_s.is_none()
+    });
+    if has_no_period && keeps_failed_jobs(route.from) && !keeps_failed_jobs(route.to) {
+        let reason = format!(
+            "shard {} cannot keep the failed jobs of {name} until they are resolved: first run `trellis upgrade finish` there",
+            route.to
+        );
+        return Err(Failure::new(Exit::Failed, reason));
     }
     Ok(())
 }

@@ -12,8 +12,9 @@ use trellis_api::{
     bulk::{Action, Verb},
     conversion::default_policy,
     fields::message_id,
+    queues::FAILED_JOBS_FIELD,
     queues::QueueSummary,
-    routes::{ActOnMessages, DeleteQueue, PutQueue},
+    routes::{ActOnMessages, DeleteQueue, PreviewQueue, PutQueue},
     settings::settings_json,
 };
 use trellis_cli::{
@@ -457,7 +458,18 @@ impl Source<'_> {
             // call.
             let is_tolerated =
                 |code| matches!(code, Code::NotEmpty | Code::InUse | Code::QueueNotFound);
-            match self.remote.call(&DeleteQueue::request(name.clone(), ())) {
+            let mut delete = DeleteQueue::request(name.clone(), ());
+            let mut result = self.remote.call(&delete);
+            // The copy has the failed jobs that were listed. If there were none, a new one stays.
+            if result
+                .as_ref()
+                .is_err_and(|error| error.field() == Some(FAILED_JOBS_FIELD))
+                && tubes[name].failed_jobs > 0
+            {
+                delete.query.failed_jobs = true;
+                result = self.remote.call(&delete);
+            }
+            match result {
                 Err(error) if error.code().is_some_and(is_tolerated) => Ok(()),
                 result => result.map(drop),
             }
@@ -494,7 +506,14 @@ fn delete_batch(remote: &Remote, batch: &[(&TubeName, JobId)]) -> Result<u64, Fa
 /// Gives a plain tube the settings of `trellis tubes convert`. Unlike a worker's conversion, this
 /// has no limit of its own.
 fn convert(remote: &Remote, name: &TubeName) -> Result<(), ClientError> {
-    let settings = parse_change(&settings_json(&default_policy()), None)?.settings;
+    let change =
+        |keeps_failed_jobs| parse_change(&settings_json(&default_policy(keeps_failed_jobs)), None);
+    let preview = PreviewQueue::request(name.clone(), change(true)?);
+    let keeps_failed_jobs = remote
+        .call_when_routed(&preview)?
+        .parse()?
+        .keeps_failed_jobs;
+    let settings = change(keeps_failed_jobs)?.settings;
     let request = PutQueue::request(name.clone(), settings);
     match remote.call_when_routed(&request.with_precondition(Precondition::Version(0))) {
         // A worker or an attempt without a response has converted it.

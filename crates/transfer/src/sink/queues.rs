@@ -431,10 +431,14 @@ fn endangers_messages(setting: &str, existing: &Settings, backed_up: &Settings) 
 
 /// Whether nobody has configured `existing` since it was converted.
 fn has_conversion_defaults(existing: &Queue) -> bool {
-    let defaults = Settings::from(&conversion::default_policy());
+    let defaults = [true, false].map(|keeps_failed_jobs| {
+        json!(Settings::from(&conversion::default_policy(
+            keeps_failed_jobs
+        )))
+    });
     existing.consumer.is_none()
         && existing.sqs.is_none()
-        && json!(existing.settings) == json!(defaults)
+        && defaults.contains(&json!(existing.settings))
 }
 
 /// Takes the settings that could refuse imported messages, and must therefore be set afterwards.

@@ -235,9 +235,10 @@ groups:
       - alert: TrellisMessagesDiscarded
         expr: |
           max by (namespace, job) (increase(trellis_messages_total{event=~"dropped|expired"}[15m])) > 0
+            or max by (namespace, job) (increase(trellis_failed_jobs_discarded_total[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: Queues of {{ $labels.job }} have dropped or expired messages within 15 minutes
+          summary: Queues of {{ $labels.job }} have discarded messages or failed jobs within 15 minutes
           runbook_url: docs/runbooks/TrellisMessagesDiscarded.md
       - alert: TrellisBacklogOld
         expr: max by (namespace, job) (trellis_backlog_age_seconds) > 1800

@@ -35,8 +35,7 @@ final class PheanstalkSocket implements SocketFactoryInterface, SocketInterface
         int $port,
         int $connectSeconds = Session::DEFAULT_TIMEOUT_SECONDS,
     ): Pheanstalk {
-        $address = str_starts_with($host, 'unix://') ? $host : "tcp://$host:$port";
-        return Pheanstalk::createWithFactory(new self(new Session($address, $connectSeconds)));
+        return Pheanstalk::createWithFactory(new self(new Session(Session::address($host, $port), $connectSeconds)));
     }
 
     public function create(): SocketInterface

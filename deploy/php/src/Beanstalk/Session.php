@@ -35,6 +35,12 @@ final class Session
         $this->actual = new Tubes();
     }
 
+    /** `$host` can also be a `unix://` path. */
+    public static function address(string $host, int $port): string
+    {
+        return str_starts_with($host, 'unix://') ? $host : "tcp://$host:$port";
+    }
+
     /**
      * Signal handlers wait for the reply, because they may send commands too: Symfony's keepalive and Laravel's
      * timeout both do.

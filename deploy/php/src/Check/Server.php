@@ -23,25 +23,35 @@ final class Server
     /** @throws RuntimeException if no beanstalkd server answers. */
     public static function probe(string $address): self
     {
-        [$line, $body] = self::ask($address, 'stats');
+        $stats = self::stats($address);
+        // A node accepts this only as the first line of a connection. It stores nothing until a write follows.
+        [$greeting] = self::ask($address, 'trellis-hello ' . bin2hex(random_bytes(16)));
+        return new self(explode(' ', $greeting)[0], $stats);
+    }
+
+    /**
+     * @return array<string, string>
+     * @throws RuntimeException if no beanstalkd server answers.
+     */
+    public static function stats(string $address, int $seconds = self::TIMEOUT_SECONDS): array
+    {
+        [$line, $body] = self::ask($address, 'stats', $seconds);
         if ($body === null) {
             throw new RuntimeException('it answered `stats` with ' . preg_replace('/[^ -~]/', '?', $line));
         }
         preg_match_all('/^([\w-]+): "?(.*?)"?$/m', $body, $fields);
-        // A node accepts this only as the first line of a connection. It stores nothing until a write follows.
-        [$greeting] = self::ask($address, 'trellis-hello ' . bin2hex(random_bytes(16)));
-        return new self(explode(' ', $greeting)[0], array_combine($fields[1], $fields[2]));
+        return array_combine($fields[1], $fields[2]);
     }
 
     /** @return array{string, ?string} The first line of the reply, and its body if it has one. */
-    private static function ask(string $address, string $command): array
+    private static function ask(string $address, string $command, int $seconds = self::TIMEOUT_SECONDS): array
     {
         $reason = '';
-        $socket = @stream_socket_client($address, error_message: $reason, timeout: self::TIMEOUT_SECONDS);
+        $socket = @stream_socket_client($address, error_message: $reason, timeout: $seconds);
         if ($socket === false) {
             throw new RuntimeException($reason);
         }
-        stream_set_timeout($socket, self::TIMEOUT_SECONDS);
+        stream_set_timeout($socket, $seconds);
         @fwrite($socket, "$command\r\n");
         $line = @fgets($socket, self::LINE_BYTES_MAX);
         if ($line === false) {

@@ -77,12 +77,12 @@ final class CheckCommand extends Command
         }
     }
 
-    /** A report from another server's job would mark the job with the same ID in Trellis as failed. */
+    /** A report from another cluster's job would mark the job with the same ID in this one as failed. */
     private function listOtherConnections(Findings $findings, string $checked): void
     {
         foreach (array_keys(config('queue.connections')) as $name) {
             if ($name !== $checked && Connections::settings((string) $name) !== null) {
-                $text = "$name also sends reports. Check it too, or add 'trellis' => false if it is not Trellis";
+                $text = "$name also sends reports. Check it too, or add 'trellis' => false if it is another server";
                 $findings->add(Verdict::Unchecked, 'connection', $text);
             }
         }

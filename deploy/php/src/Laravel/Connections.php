@@ -4,6 +4,8 @@ declare(strict_types=1);
 
 namespace Trellis\Laravel;
 
+use Trellis\Beanstalk\Session;
+use Trellis\Check\ConnectionCheck;
 use Trellis\Settings;
 
 /** Finds the queue connections that lead to Trellis. */
@@ -20,6 +22,12 @@ final class Connections
     public static function retryAfter(string $name): int
     {
         return (int) (config("queue.connections.$name.retry_after") ?? Connector::DEFAULT_RETRY_AFTER);
+    }
+
+    public static function address(string $name): string
+    {
+        $connection = config("queue.connections.$name");
+        return Session::address($connection['host'], (int) ($connection['port'] ?? ConnectionCheck::DEFAULT_PORT));
     }
 
     /** Returns null for any other connection. A connection's entry `trellis` overrides the variables. */

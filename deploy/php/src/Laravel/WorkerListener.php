@@ -19,6 +19,7 @@ use Trellis\Client;
 use Trellis\FatalError;
 use Trellis\Log;
 use Trellis\Report;
+use Trellis\Servers;
 use Trellis\Shutdown;
 use WeakMap;
 
@@ -28,6 +29,7 @@ final class WorkerListener
     private readonly Log $log;
     /** @var array<string, Client> By the name of the connection. */
     private array $clients = [];
+    private readonly Servers $servers;
     private readonly Shutdown $shutdown;
     /** The job from Trellis that the worker has started last, unless it has returned. */
     private ?Job $current = null;
@@ -37,6 +39,7 @@ final class WorkerListener
     public function __construct()
     {
         $this->log = new Log(fn (string $message) => logger()->error($message));
+        $this->servers = new Servers($this->log);
         $this->shutdown = new Shutdown(HandleExceptions::class, $this->afterFatalError(...));
         $this->attempts = new WeakMap();
     }
@@ -91,8 +94,7 @@ final class WorkerListener
             $report = self::describe($event->exception ?? TimeoutExceededException::forJob($job));
             // At `JobFailed`, Laravel has deleted the job, but has not yet written it to `failed_jobs`.
             $send = $event instanceof JobFailed ? $client->reportOrDefer(...) : $client->report(...);
-            $attempt = $this->attempts[$job] ?? null;
-            $this->withoutTimeout(fn () => $send($job->getQueue(), (string) $job->getJobId(), $attempt, $report));
+            $this->withoutTimeout(fn () => $this->report($job, $report, $send));
         });
     }
 
@@ -124,12 +126,19 @@ final class WorkerListener
             $job = $this->unfinishedJob();
             if ($job !== null) {
                 $this->guard($job->getConnectionName(), 'lost a report', function (Client $client) use ($job, $error) {
-                    $attempt = $this->attempts[$job] ?? null;
-                    $client->report($job->getQueue(), (string) $job->getJobId(), $attempt, self::describe($error));
+                    $this->report($job, self::describe($error), $client->report(...));
                 });
             }
             $this->beforeExit();
         });
+    }
+
+    /** @param Closure(string, string, ?int, Report): void $send */
+    private function report(Job $job, Report $report, Closure $send): void
+    {
+        if ($this->servers->acceptsReports(Connections::address($job->getConnectionName()))) {
+            $send($job->getQueue(), (string) $job->getJobId(), $this->attempts[$job] ?? null, $report);
+        }
     }
 
     private function unfinishedJob(): ?Job

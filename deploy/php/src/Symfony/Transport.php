@@ -12,6 +12,7 @@ use Symfony\Component\Messenger\Envelope;
 use Symfony\Component\Messenger\Stamp\DelayStamp;
 use Symfony\Component\Messenger\Transport\Serialization\SerializerInterface;
 use Trellis\Beanstalk\PheanstalkSocket;
+use Trellis\Beanstalk\Session;
 use Trellis\Check\ConnectionCheck;
 use Trellis\Limits;
 use Trellis\Signals;
@@ -22,6 +23,7 @@ use Trellis\Signals;
  */
 final class Transport extends BeanstalkdTransport
 {
+    public readonly string $address;
     private readonly Pheanstalk $pheanstalk;
     private readonly int $timeToRun;
 
@@ -31,6 +33,7 @@ final class Transport extends BeanstalkdTransport
         // A connection does not expose its client, so this one only parses the settings. It does not connect.
         $config = Connection::fromDsn($dsn, $options)->getConfiguration();
         $port = parse_url($dsn, PHP_URL_PORT) ?? ConnectionCheck::DEFAULT_PORT;
+        $this->address = Session::address(parse_url($dsn, PHP_URL_HOST), $port);
         $this->pheanstalk = PheanstalkSocket::client(parse_url($dsn, PHP_URL_HOST), $port);
         $this->timeToRun = Limits::number('ttr', (int) $config['ttr']);
         parent::__construct(new Connection($config, $this->pheanstalk), $serializer);

@@ -21,6 +21,7 @@ use Trellis\Client;
 use Trellis\FatalError;
 use Trellis\Log;
 use Trellis\Report;
+use Trellis\Servers;
 use Trellis\Settings;
 use Trellis\Shutdown;
 use WeakMap;
@@ -33,6 +34,7 @@ final class WorkerListener implements EventSubscriberInterface
 
     private readonly Log $log;
     private readonly Client $client;
+    private readonly Servers $servers;
     private readonly Shutdown $shutdown;
     /** @var array<string, WorkerMessageReceivedEvent> The unfinished messages. A batch handler holds several. */
     private array $unfinished = [];
@@ -48,6 +50,7 @@ final class WorkerListener implements EventSubscriberInterface
         $this->shutdown = new Shutdown(ErrorHandler::class, $this->afterFatalError(...));
         $this->log = new Log($logger->error(...));
         $this->client = new Client($settings, $this->log);
+        $this->servers = new Servers($this->log);
         $this->attempts = new WeakMap();
     }
 
@@ -95,7 +98,7 @@ final class WorkerListener implements EventSubscriberInterface
     {
         $this->finish($event->getEnvelope());
         $job = $event->getEnvelope()->last(BeanstalkdReceivedStamp::class);
-        if ($job !== null) {
+        if ($job !== null && $this->isFromTrellis($event->getReceiverName())) {
             $this->log->guard('lost a report', fn () => $this->report($event, $job));
         }
     }
@@ -110,6 +113,12 @@ final class WorkerListener implements EventSubscriberInterface
                 $this->client->supersede(rawurldecode($parts[1]), $parts[2]);
             }
         });
+    }
+
+    private function isFromTrellis(string $receiver): bool
+    {
+        $transport = $this->transports->find($receiver);
+        return $transport === null || $this->servers->acceptsReports($transport->address);
     }
 
     private function finish(Envelope $envelope): void
@@ -129,7 +138,9 @@ final class WorkerListener implements EventSubscriberInterface
             $transport = $this->transports->find($event->getReceiverName());
             $attempt = $this->attempts[$job] ?? null;
             $send = fn () => $this->client->report($job->getTube(), $job->getId(), $attempt, $report);
-            $this->log->guard('lost a report', $send);
+            if ($this->isFromTrellis($event->getReceiverName())) {
+                $this->log->guard('lost a report', $send);
+            }
             $postpone = fn () => $transport?->postpone($job->getId(), $event->getEnvelope());
             $this->log->guard('could not postpone a message', $postpone);
         }

@@ -63,6 +63,12 @@ pub enum Event {
         is_short: bool,
         contradiction: Option<String>,
     },
+    /// The operators have finished with these failed jobs. `is_atomic` means that the cluster's
+    /// feature level keeps failed jobs, and resolves each together with its copy.
+    FailedJobsAudited {
+        jobs: Vec<FailedJob>,
+        is_atomic: bool,
+    },
     /// A queue was deleted, and `left` jobs remained under its name.
     Deleted { left: u64 },
     /// A client sent one request, without retries, to set the URL and the body of the scenario's
@@ -128,4 +134,20 @@ pub struct Counters {
     pub moved_out: u64,
     #[serde(default)]
     pub backlog: u64,
+}
+
+/// What operators did with a job whose failure report was acknowledged, and what became of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedJob {
+    pub id: String,
+    /// Whether a request to retry it has succeeded.
+    pub was_retried: bool,
+    /// Whether a request to dismiss it has succeeded.
+    pub was_dismissed: bool,
+    /// The number of responses that claimed to have dismissed it.
+    pub dismissals: u64,
+    /// The number of its copies in the queue.
+    pub copies: u64,
+    /// Whether the queue still lists it as a failed job.
+    pub is_unresolved: bool,
 }

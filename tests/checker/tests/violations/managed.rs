@@ -544,6 +544,45 @@ fn history_contradicts_no_client_and_has_gaps_only_for_a_reason() {
 }
 
 #[test]
+fn a_failed_job_is_unresolved_dismissed_or_copied_once_even_on_a_full_disk() {
+    // Whether it was retried and dismissed, its dismissals and copies, and whether it is unresolved.
+    for (was_retried, was_dismissed, dismissals, copies, is_unresolved, passes) in [
+        (false, false, 0, 0, true, true),
+        (true, false, 0, 1, false, true),
+        (true, true, 0, 1, false, true),
+        (true, true, 1, 0, false, true),
+        (false, false, 0, 0, false, false),
+        (true, false, 0, 0, false, false),
+        (true, false, 0, 2, false, false),
+        (true, false, 0, 1, true, false),
+        (true, true, 1, 1, false, false),
+        (false, true, 0, 1, false, false),
+    ] {
+        let job = trellis_checker::history::managed::FailedJob {
+            id: String::new(),
+            was_retried,
+            was_dismissed,
+            dismissals,
+            copies,
+            is_unresolved,
+        };
+        let audit = |is_atomic| {
+            let jobs = vec![job.clone()];
+            let event = Event::FailedJobsAudited { jobs, is_atomic };
+            history(|_| {}).fault(30).event(event)
+        };
+        if passes {
+            audit(true).assert_passes();
+        } else {
+            audit(true).assert_violates(&[M10]);
+        }
+        if copies == 2 {
+            audit(false).assert_violates(&[M10]);
+        }
+    }
+}
+
+#[test]
 fn a_full_disk_excuses_only_the_gaps_in_history_that_it_can_have_caused() {
     let gap = || Event::HistoryRead {
         attempts: 1,

@@ -35,7 +35,6 @@ fn a_healthy_fortnight_raises_no_alert_and_each_fault_raises_its_own() {
     site.work_day();
 
     site.skip(8 * DAY_S);
-    site.wait_for_all("trellis_queue_expired_failed_jobs{", |count| count > 0.0);
     site.wait_for_all("trellis_scrub_last_success_timestamp", |time| time > 0.0);
     site.work_day();
     site.worker_from_cron();

@@ -3,7 +3,7 @@
 
 use std::{
     io,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -15,6 +15,10 @@ use trellis_rpc::pb::ClockCheckpoint;
 
 /// The reported size of the volume.
 const TOTAL_BYTES: u64 = 1 << 40;
+
+/// The reported size of a full volume. The room that history keeps on it is 1/128 of that, which
+/// the workload exceeds.
+const FULL_TOTAL_BYTES: u64 = 4 << 20;
 
 /// The reported size of a log entry while snapshots are frequent. About 256 such entries reach the
 /// threshold for a snapshot.
@@ -37,7 +41,7 @@ struct Appended {
 pub(super) struct SimDisk {
     log: MemoryLog,
     appended: Mutex<Appended>,
-    free_bytes: AtomicU64,
+    is_full: AtomicBool,
     frequent_snapshots: AtomicBool,
     clock_checkpoint: Mutex<Option<ClockCheckpoint>>,
     scrub_record: Mutex<ScrubRecord>,
@@ -52,7 +56,7 @@ impl SimDisk {
         Self {
             log,
             appended: Mutex::default(),
-            free_bytes: AtomicU64::new(TOTAL_BYTES / 2),
+            is_full: AtomicBool::new(false),
             frequent_snapshots: AtomicBool::new(false),
             clock_checkpoint: Mutex::default(),
             scrub_record: Mutex::default(),
@@ -79,8 +83,7 @@ impl SimDisk {
 
     /// Sets whether the volume is reported as nearly full. Writes still succeed.
     pub(super) fn set_full(&self, full: bool) {
-        let free = if full { 1024 } else { TOTAL_BYTES / 2 };
-        self.free_bytes.store(free, Ordering::Relaxed);
+        self.is_full.store(full, Ordering::Relaxed);
     }
 
     /// Sets whether the clock checkpoint cannot be written, as in a deleted or full directory.
@@ -111,8 +114,14 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn space(&self) -> io::Result<DiskSpace> {
+        if self.is_full.load(Ordering::Relaxed) {
+            return Ok(DiskSpace {
+                free: 1024,
+                total: FULL_TOTAL_BYTES,
+            });
+        }
         Ok(DiskSpace {
-            free: self.free_bytes.load(Ordering::Relaxed),
+            free: TOTAL_BYTES / 2,
             total: TOTAL_BYTES,
         })
     }

@@ -507,6 +507,7 @@ fn encode_server_stats(stats: ServerStats) -> wire::ServerStats {
         counters: Some(stats.counters.to_census_reply((0, 0))),
         members: stats.members,
         unresponsive: stats.silent,
+        clusters: stats.clusters,
     }
 }
 
@@ -532,6 +533,7 @@ fn decode_server_stats(stats: wire::ServerStats) -> SessionReply {
         counters: Counters::from(&stats.counters.unwrap_or_default()),
         members: stats.members,
         silent: stats.unresponsive,
+        clusters: stats.clusters,
         // These values describe the client's own node, so they do not cross the link.
         body_bytes_max: 0,
         draining: false,

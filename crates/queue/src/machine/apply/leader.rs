@@ -81,6 +81,10 @@ impl Machine {
                 self.meta.raise_level(level);
                 self.reindex_after_earlier_levels(before);
                 self.reindex_all_ages(out);
+                // The periods of failed jobs depend on the level.
+                for tube in self.queues_with_history() {
+                    self.update_history_timer(tube);
+                }
             }
         }
     }

@@ -78,6 +78,7 @@ impl Machine {
         out.removed_tubes = std::mem::take(&mut self.report.removed_tubes);
         out.totals = std::mem::take(&mut self.report.totals);
         out.excused_deliveries = std::mem::take(&mut self.report.excused_deliveries);
+        out.discarded_failed_jobs = std::mem::take(&mut self.report.discarded_failed_jobs);
         self.emit_changes(&mut out);
         out
     }

@@ -5,7 +5,7 @@ use crate::{
     machine::hash::RowHasher,
     managed::{
         Attempt, ExitReason, FailureSummary, HistoryRecord, HistorySegment, HistorySegmentRow,
-        MessageExit, SegmentKind,
+        MessageExit, RetainedSummary, SegmentKind,
     },
 };
 
@@ -50,7 +50,16 @@ pub(super) fn segment(row: &HistorySegmentRow) -> u64 {
             hash.write_u64(report_bytes_max);
             hash.write_u64(reported_at.0);
         }
-        SegmentKind::Retained => hash.write_u64(3),
+        SegmentKind::Retained(None) => hash.write_u64(3),
+        SegmentKind::Retained(Some(RetainedSummary {
+            exit_bytes,
+            report_bytes_max,
+            resolved_at,
+        })) => {
+            hash.write_tagged_option(4, Some(exit_bytes));
+            hash.write_u64(report_bytes_max);
+            hash.write_tagged_option(5, resolved_at.map(|at| at.0));
+        }
     }
     hash.finish()
 }

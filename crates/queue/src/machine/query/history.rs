@@ -82,10 +82,13 @@ impl Machine {
         if managed.history.bytes > bytes_max {
             return ReviewNeed::Urgent;
         }
+        let (total, budget) = self.history_bytes();
+        let exceeds_budget = budget.is_some_and(|budget| total > budget);
         let reviewed_until = managed.counters.failed_jobs.reviewed_until;
         let mut segments = managed.history.segments.values();
         match segments.find(|segment| segment.has_changed_since(reviewed_until)) {
             Some(oldest) if now.ms_since(oldest.last_at) >= age_ms / 2 => ReviewNeed::Urgent,
+            Some(_) if exceeds_budget => ReviewNeed::Urgent,
             Some(_) => ReviewNeed::Due,
             None => ReviewNeed::None,
         }
@@ -119,12 +122,11 @@ impl Machine {
         let newest_first = self.history_segments(name).into_iter().rev();
         let over_limits = newest_first.filter(|(_, segment)| {
             bytes = bytes.saturating_add(segment.bytes);
-            let age = if segment.is_retained() {
-                policy.failed_job_period()
-            } else {
-                policy.history
+            let expiry = match policy.history {
+                Some(age) if !segment.is_retained() => segment.first_at.after(age),
+                _ => self.segment_expiry(segment, policy),
             };
-            bytes > bytes_max || age.is_none_or(|age| segment.first_at.after(age) <= at)
+            bytes > bytes_max || expiry <= at
         });
         let records = over_limits.map(|(_, segment)| {
             if segment.is_retained() {

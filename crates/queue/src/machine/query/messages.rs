@@ -342,7 +342,10 @@ impl Machine {
 }
 
 /// Returns the range of the message groups whose keys pass the filter.
-fn message_groups_of(queue: &ManagedQueue, keys: KeyFilter<'_>) -> Range<MessageGroupId> {
+pub(super) fn message_groups_of(
+    queue: &ManagedQueue,
+    keys: KeyFilter<'_>,
+) -> Range<MessageGroupId> {
     let ids = match keys {
         KeyFilter::Any => 0..u64::MAX,
         KeyFilter::Unkeyed => 0..0,

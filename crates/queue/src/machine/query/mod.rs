@@ -7,6 +7,7 @@ mod activity;
 mod bulk;
 mod dead_letters;
 mod history;
+mod message_ids;
 mod messages;
 mod queues;
 mod references;

@@ -17,4 +17,6 @@ pub(crate) struct EntryReport {
     pub(crate) totals: Totals,
     /// The number of deliveries that a cluster fault has interrupted.
     pub(crate) excused_deliveries: u64,
+    /// See [`Outcome::discarded_failed_jobs`](crate::Outcome::discarded_failed_jobs).
+    pub(crate) discarded_failed_jobs: u64,
 }

@@ -8,6 +8,7 @@ fn purge(queue: &str, arrivals: u64) -> Command {
     Command::DropQueue(Box::new(DropQueue {
         tube: name(queue),
         version: None,
+        spares_failed_jobs: true,
         purge: Some(Purge {
             arrivals: Some(arrivals),
         }),

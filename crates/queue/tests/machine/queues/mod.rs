@@ -121,6 +121,7 @@ impl Fixture {
             tube: name(queue),
             version: None,
             purge: None,
+            spares_failed_jobs: true,
         };
         self.managed_reply(session, Command::DropQueue(Box::new(command)))
     }

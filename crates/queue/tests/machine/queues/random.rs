@@ -194,7 +194,21 @@ fn request() -> impl Strategy<Value = Option<IdempotencyKey>> {
 }
 
 fn send() -> impl Strategy<Value = SendCommand> {
-    (queue(), request(), vec(any_message(), 1..4)).prop_map(|(tube, idempotency_key, messages)| {
+    let retried =
+        (1..20_u64, checked_exit(), any::<bool>()).prop_map(|(job, exit, must_be_unresolved)| {
+            Box::new(trellis_queue::managed::RetriedJob {
+                job: JobId(job),
+                attempt: 1,
+                exit,
+                must_be_unresolved,
+            })
+        });
+    let message =
+        (any_message(), option::weighted(0.1, retried)).prop_map(|(message, resolves)| Message {
+            resolves,
+            ..message
+        });
+    (queue(), request(), vec(message, 1..4)).prop_map(|(tube, idempotency_key, messages)| {
         SendCommand {
             tube,
             idempotency_key,
@@ -348,6 +362,7 @@ fn command() -> impl Strategy<Value = Command> {
             tube,
             version: None,
             purge: purge.map(|arrivals| Purge { arrivals }),
+            spares_failed_jobs: purge.is_none(),
         });
     let beanstalk_command = prop_oneof![
         (queue(), 0..2_u32).prop_map(|(tube, delay)| super::super::fixture::put(

@@ -166,6 +166,7 @@ fn messages_in_flight_are_deleted_with_their_queue_in_steps() {
         tube: name(QUEUE),
         version: None,
         purge: Some(Purge { arrivals: None }),
+        spares_failed_jobs: false,
     };
     fixture.managed_reply(client, Command::DropQueue(Box::new(drop)));
     fixture.next_tick();

@@ -1,6 +1,6 @@
 //! Tests that history keeps failed jobs longer than successes (ADR 0040).
 
-use trellis_queue::{FEATURE_LEVEL, Feature};
+use trellis_queue::{FEATURE_LEVEL, Feature, managed::RetriedJob};
 
 use super::*;
 
@@ -78,6 +78,28 @@ impl Queue {
         self.fixture.machine.history_bytes().0
     }
 
+    /// Returns what a node finds if it now reads a job of the oldest segment.
+    fn check(&self) -> CheckedExit {
+        let (segment, _) = self.fixture.machine.history_segments(&name("q"))[0];
+        CheckedExit {
+            location: RecordLocation {
+                segment,
+                position: 1,
+            },
+            checked_at: self.fixture.machine.now(),
+            bytes: 1_000,
+        }
+    }
+
+    fn send_copies(&mut self, copies: Vec<Message>) -> Vec<Result<JobId, QueueError>> {
+        let outcomes = self.fixture.send_messages(self.client, "q", copies);
+        outcomes.into_iter().map(SendOutcome::job).collect()
+    }
+
+    fn configure(&mut self, policy: Policy) {
+        self.fixture.configure_queue(self.client, "q", policy);
+    }
+
     fn is_first_job_checked(&self) -> bool {
         self.fixture
             .machine
@@ -101,9 +123,154 @@ fn successes_go_first_although_failed_jobs_are_scattered() {
     queue.fixture.set(Setting::HistoryBytesMax(50_000));
     assert!(queue.bytes() <= 50_000);
     assert_eq!(queue.counts(), (30, 0));
-    queue.fixture.set(Setting::HistoryBytesMax(0));
-    queue.run(1, 1);
-    assert_eq!(queue.counts(), (0, 31));
+}
+
+#[test]
+fn the_disk_budget_takes_failed_jobs_only_below_level_9() {
+    for (level, is_kept) in [(8, false), (FEATURE_LEVEL, true)] {
+        let mut queue = Queue::new(level);
+        queue.run(30, 2);
+        queue.fixture.set(Setting::HistoryBytesMax(1_000));
+        queue.run(10, 2);
+        queue.review();
+        assert_eq!(queue.counts() == (20, 0), is_kept, "level {level}");
+        assert!(queue.bytes() <= queue.fixture.machine.failed_job_bytes() + 1_000);
+    }
+}
+
+#[test]
+fn from_level_9_a_failed_job_has_no_period_unless_its_queue_has_one() {
+    for (level, counts) in [(8, (0, 1)), (FEATURE_LEVEL, (1, 0))] {
+        let mut queue = Queue::new(8);
+        queue.configure(periods(100, None));
+        queue.run(1, 1);
+        queue.fixture.set(Setting::FeatureLevel(level));
+        queue.fixture.at(400 * 86_400).tick();
+        assert_eq!(queue.counts(), counts, "level {level}");
+    }
+}
+
+#[test]
+fn a_new_period_spares_a_recent_job_that_shares_a_segment_with_an_old_one() {
+    let mut queue = Queue::new(FEATURE_LEVEL);
+    queue.configure(Policy {
+        history_bytes: None,
+        ..periods(100, None)
+    });
+    for second in [1, 5_000] {
+        queue.fixture.at(second);
+        queue.run(1, 1);
+        queue.fixture.at(second + 200).tick();
+    }
+    queue.configure(periods(100, Some(700)));
+    assert_eq!(queue.counts(), (2, 0));
+    queue.fixture.at(5_701).tick();
+    assert_eq!(queue.counts(), (0, 2));
+}
+
+#[test]
+fn resolved_jobs_leave_a_retained_segment_although_another_one_stays() {
+    let mut queue = Queue::new(FEATURE_LEVEL);
+    queue.configure(Policy {
+        history_bytes: None,
+        ..periods(100, None)
+    });
+    let jobs = queue.run(10, 1);
+    queue.fixture.at(200).tick();
+    let dismissal = Disposition::Resolve(FailureResolution::Dismissed, queue.check());
+    for job in &jobs[1..] {
+        queue.submit(*job, dismissal.clone());
+    }
+    assert!(queue.bytes() < 1_500, "{}", queue.bytes());
+    queue.fixture.at(300).tick();
+    assert_eq!(queue.counts(), (1, 0));
+    queue.submit(jobs[0], dismissal);
+    queue.fixture.at(400).tick();
+    assert_eq!((queue.counts(), queue.bytes()), ((0, 0), 0));
+}
+
+fn copy_of(job: JobId, exit: CheckedExit, must_be_unresolved: bool) -> Message {
+    let retried = RetriedJob {
+        job,
+        attempt: 1,
+        exit,
+        must_be_unresolved,
+    };
+    Message {
+        resolves: Some(Box::new(retried)),
+        ..keyed_message("ann")
+    }
+}
+
+#[test]
+fn a_copy_resolves_its_failed_job_if_and_only_if_it_is_stored() {
+    let mut queue = Queue::new(FEATURE_LEVEL);
+    let jobs = queue.run(2, 1);
+    let exit = queue.check();
+    let mut policy = periods(1_000, None);
+    policy.per_key.ordered = true;
+    queue.configure(Policy {
+        closed: true,
+        ..policy.clone()
+    });
+    let retry = |index: usize| copy_of(jobs[index], exit, true);
+    assert_eq!(queue.send_copies(vec![retry(0)]), [Err(QueueError::Closed)]);
+    assert_eq!(queue.counts(), (2, 0));
+
+    queue.configure(policy);
+    assert_eq!(
+        queue.send_copies(vec![retry(0), retry(0), retry(1)]),
+        [Ok(JobId(3)), Err(QueueError::Resolved), Ok(JobId(4))]
+    );
+    assert_eq!(queue.counts(), (0, 0));
+    assert_eq!(
+        queue.send_copies(vec![copy_of(jobs[0], exit, false)]),
+        [Ok(JobId(5))]
+    );
+    // The state no longer remembers the resolution.
+    queue.fixture.at(500);
+    assert_eq!(
+        queue.send_copies(vec![retry(0)]),
+        [Err(QueueError::StaleCheck)]
+    );
+}
+
+#[test]
+fn below_level_9_a_copy_resolves_nothing_and_failed_jobs_do_not_keep_their_queue() {
+    let mut queue = Queue::new(8);
+    let job = queue.run(1, 1)[0];
+    assert_eq!(
+        queue.send_copies(vec![copy_of(job, queue.check(), true)]),
+        [Ok(JobId(2))]
+    );
+    assert_eq!(queue.counts(), (1, 0));
+    queue.fixture.delete(queue.client, JobId(2));
+    assert_eq!(
+        queue.fixture.drop_queue(queue.client, "q"),
+        ManagedReply::QueueDropped
+    );
+}
+
+#[test]
+fn a_retry_in_a_full_history_evicts_none_of_its_jobs() {
+    let mut queue = Queue::new(FEATURE_LEVEL);
+    let jobs = queue.run(100, 1);
+    queue.review();
+    queue.fixture.at(200).tick();
+    let (kept, expired) = queue.counts();
+    queue.configure(Policy {
+        history_bytes: Some(queue.bytes()),
+        ..periods(100, None)
+    });
+    for (segment, summary) in queue.fixture.machine.history_segments(&name("q")) {
+        let mut exit = queue.check();
+        exit.location.segment = segment;
+        for job in jobs.iter().filter(|job| summary.covers(**job)) {
+            queue.send_copies(vec![copy_of(*job, exit, true)]);
+        }
+    }
+    assert_eq!(queue.counts(), (0, expired));
+    assert_eq!(queue.fixture.totals("q").sent, 100 + kept);
 }
 
 #[test]

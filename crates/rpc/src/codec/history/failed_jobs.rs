@@ -3,10 +3,12 @@
 use std::{io, ops::Range};
 
 use bytes::Bytes;
-use trellis_queue::managed::{AttemptOutcome, FailedJobMove, RecordLocation, SegmentRecord};
+use trellis_queue::managed::{
+    AttemptOutcome, FailedJobMove, RecordLocation, ResolvedJobRemoval, SegmentRecord,
+};
 use trellis_types::JobId;
 
-use super::{IndexTerm, RecordId, decode, key};
+use super::{IndexTerm, RecordId, decode, encode, key};
 
 /// Receives the keys and values of a scan in key order, and returns false to end the scan.
 pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
@@ -35,6 +37,27 @@ pub fn move_failed_jobs(
         if let Some(report) = report {
             write(&pointing_to(&exit, relocate(report)), Bytes::new())?;
         }
+    }
+    Ok(())
+}
+
+/// Calls `delete` with the keys of the records and index entries of a segment's resolved jobs.
+pub fn remove_resolved_jobs(
+    removal: ResolvedJobRemoval,
+    scan: impl Fn(Range<Vec<u8>>, &mut Visitor<'_>) -> io::Result<()>,
+    mut delete: impl FnMut(Vec<u8>),
+) -> io::Result<()> {
+    for id in failed_exits(removal.segment, &scan)? {
+        let mut is_resolved = false;
+        let jobs = (JobId(id.job.0 - 1), id.job);
+        // A resolution is the newest record of its job, so an unresolved job takes one read.
+        scan_records(removal.segment, jobs, &scan, |stored, _| {
+            is_resolved |= stored.position < removal.end && stored.record.resolution().is_some();
+            if is_resolved {
+                encode(&stored, Bytes::new(), |key, _| delete(key));
+            }
+            is_resolved
+        })?;
     }
     Ok(())
 }

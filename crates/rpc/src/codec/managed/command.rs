@@ -3,8 +3,8 @@
 use trellis_queue::managed::{
     BulkCommand, BulkOperation, CheckedExit, Cutoff, Dedup, Disposition, DropQueue, FailureReport,
     FailureResolution, IdempotencyKey, ImportedDeadLetter, ImportedState, Message, Phase,
-    PullCommand, Purge, ReplaceDocument, SendCommand, SetQueue, SettleCommand, Settlement,
-    WorkerResponse,
+    PullCommand, Purge, ReplaceDocument, RetriedJob, SendCommand, SetQueue, SettleCommand,
+    Settlement, WorkerResponse,
 };
 use trellis_types::{JobId, Priority, Seconds, Timestamp};
 
@@ -51,6 +51,7 @@ impl From<&DropQueue> for pb::DropQueue {
             purge: drop
                 .purge
                 .map(|Purge { arrivals }| pb::drop_queue::Purge { arrivals }),
+            spares_failed_jobs: drop.spares_failed_jobs,
         }
     }
 }
@@ -62,6 +63,7 @@ pub(in super::super) fn decode_drop_queue(drop: pb::DropQueue) -> Option<DropQue
         purge: drop
             .purge
             .map(|pb::drop_queue::Purge { arrivals }| Purge { arrivals }),
+        spares_failed_jobs: drop.spares_failed_jobs,
     })
 }
 
@@ -102,6 +104,15 @@ fn encode_message(message: &Message) -> pb::send_command::NewMessage {
         trailer_bytes: message.trailer_bytes,
         keeps_key_order: message.keeps_key_order,
         is_copy: message.is_copy,
+        resolves: message
+            .resolves
+            .as_deref()
+            .map(|retried| pb::send_command::RetriedJob {
+                job: retried.job.0,
+                attempt: retried.attempt,
+                exit: Some(encode_checked_exit(retried.exit)),
+                must_be_unresolved: retried.must_be_unresolved,
+            }),
         ttr: message.ttr.map(|ttr| ttr.0),
         position: encode_position(message.position).into(),
         key: message.key.clone(),
@@ -124,6 +135,15 @@ pub(in super::super) fn decode_send(send: pb::SendCommand) -> Option<SendCommand
             trailer_bytes: message.trailer_bytes,
             keeps_key_order: message.keeps_key_order,
             is_copy: message.is_copy,
+            resolves: match message.resolves {
+                None => None,
+                Some(retried) => Some(Box::new(RetriedJob {
+                    job: JobId(retried.job),
+                    attempt: retried.attempt,
+                    exit: decode_checked_exit(retried.exit?),
+                    must_be_unresolved: retried.must_be_unresolved,
+                })),
+            },
             ttr: message.ttr.map(Seconds),
             position: decode_position(message.position)?,
             key: message.key,

@@ -8,7 +8,8 @@ use trellis_queue::{
         BodyRule, BulkCommand, BulkOperation, CheckedExit, Cutoff, Dedup, DedupMode, DedupRule,
         Disposition, DocumentKind, DropQueue, ExhaustedAction, FailureReport, FailureResolution,
         IdempotencyKey, Message, PerKeyPolicy, Phase, Pointer, Policy, PullCommand, QueuePosition,
-        Rate, RecordLocation, ReplaceDocument, SendCommand, SetQueue, SettleCommand, Settlement,
+        Rate, RecordLocation, ReplaceDocument, RetriedJob, SendCommand, SetQueue, SettleCommand,
+        Settlement,
     },
 };
 use trellis_types::{
@@ -54,6 +55,12 @@ fn send() -> SendCommand {
         trailer_bytes: 1,
         keeps_key_order: true,
         is_copy: true,
+        resolves: Some(Box::new(RetriedJob {
+            job: JobId(7),
+            attempt: 2,
+            exit: EXIT,
+            must_be_unresolved: true,
+        })),
         ttr: Some(Seconds(9)),
         ..message.clone()
     };
@@ -222,6 +229,7 @@ fn commands() -> Vec<Command> {
             tube: name("dead"),
             version: Some(0),
             purge: None,
+            spares_failed_jobs: true,
         })),
     ]
 }

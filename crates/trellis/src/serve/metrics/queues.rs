@@ -28,6 +28,11 @@ pub(super) fn add_totals(metrics: &mut Metrics, data_plane: &DataPlane) {
         "Deliveries that cost no attempt because a fault of the cluster may have ended them, since startup",
         excused,
     );
+    metrics.counter(
+        "failed_jobs_discarded",
+        "Unresolved failed jobs that the history of their queue had no room for, since startup",
+        data_plane.queue_metrics(|all| all.discarded_failed_jobs),
+    );
     metrics.histogram(
         "message_wait_seconds",
         "Time from when a message is due until its first delivery, in all queues",

@@ -101,6 +101,11 @@ fn entry(id: OperationId) -> Entry {
             );
             Ok(())
         }),
+        ResendMatches => on(Failed, |c| {
+            let selection = json!({"all": true, "dry_run": true});
+            c.post("queues/{queue}/finished/resend?state=done", selection)
+                .map(drop)
+        }),
         CopyMessage => on(Failed, |c| {
             c.send("POST", "queues/{queue}/messages/{id}/copy", "")
         }),

@@ -1,6 +1,7 @@
 //! Checks the invariants of managed queues, M1 to M10, separately for each scenario.
 
 mod accounting;
+mod failed_jobs;
 mod failures;
 mod history;
 mod long_leases;
@@ -31,6 +32,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
             failures::check_upper_bound(&trace, coverage),
             failures::check_lower_bound(&trace, coverage),
             history::check(&trace, coverage),
+            failed_jobs::check(&trace, coverage),
             long_leases::check(&trace, coverage),
             order::check(&trace, coverage),
             timing::check_leases(&trace),

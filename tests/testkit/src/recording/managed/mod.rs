@@ -26,6 +26,7 @@ mod producer;
 mod receiver;
 mod reindexing;
 mod sqs;
+mod two_operators;
 mod url_schedule;
 mod websocket;
 mod workers;
@@ -100,7 +101,7 @@ impl Load {
                 let scenario = Scenario::generate(self.seed, number, self.groups);
                 let context = ScenarioContext::start(shared.clone(), number, scenario, self.nodes);
                 running.spawn(async move {
-                    let results: [_; 7] = tokio::join!(
+                    let results: [_; 8] = tokio::join!(
                         biased;
                         operator::run(&context),
                         url_schedule::run(&context),
@@ -109,6 +110,7 @@ impl Load {
                         long_leases::run(&context),
                         failed_jobs::run(&context),
                         overtaken_reports::run(&context),
+                        two_operators::run(&context),
                     )
                     .into();
                     for response in results.into_iter().filter_map(Result::err) {

@@ -35,7 +35,10 @@ impl Machine {
                     .is_none_or(|expected_arrivals| expected_arrivals == arrivals)
             });
         let has_messages = self.tubes.get(tube).is_some_and(|tube| tube.has_jobs());
-        if has_messages && !may_purge {
+        let has_spared_jobs = self.has(Feature::LastingFailedJobs)
+            && command.spares_failed_jobs
+            && self.failed_jobs(&command.tube, Timestamp(0)) > 0;
+        if (has_messages && !may_purge) || has_spared_jobs {
             return ManagedReply::Refused(QueueError::NotEmpty);
         }
         if managed.dead_letter_sources > 0 {

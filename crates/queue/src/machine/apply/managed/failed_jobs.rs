@@ -13,13 +13,25 @@ use crate::{
     machine::Machine,
     managed::{
         Attempt, AttemptOutcome, CheckedExit, DedupRecord, FailedJobCounters, FailureResolution,
-        HistoryRecord, SegmentKind, SettleOutcome, Settlement, hash,
+        HistoryRecord, QueueError, RetriedJob, SegmentKind, SendOutcome, SettleOutcome, Settlement,
+        hash,
     },
 };
 
 /// A command that reports or resolves a deleted job's failure is accepted only for this long after
 /// the submitting node read the job's history. This exceeds the time that a request may take.
 const CHECK_VALID_MS: u64 = 120_000;
+
+/// A failed job that a command may resolve.
+#[derive(Clone, Copy)]
+struct UnresolvedJob {
+    job: JobId,
+    /// The number of the segment that now has its exit.
+    segment: u64,
+    exit_bytes: u64,
+    /// The key of the deduplication record of its resolution.
+    key: [u64; 2],
+}
 
 impl Machine {
     /// Records a beanstalkd `release`. In a queue without a retry limit, the worker's framework
@@ -69,14 +81,21 @@ impl Machine {
         if !has_exit && !self.has(Feature::RetainedFailedJobs) {
             return Err(SettleOutcome::Late);
         }
-        // This stores a record to detect duplicate reports, and fails if memory is full. Continue
-        // anyway: counting a report twice is better than losing it.
-        self.remember_change(key);
+        // If memory is full, counting a report twice is better than losing it.
+        if self.has_memory_for_change() {
+            self.remember_change(key);
+        }
         self.count_deletion_with_error(tube, will_retry);
         if !has_exit {
             // The job was evicted as a success after the node had read it.
             self.count_expired_failed_jobs(tube, (!will_retry).into());
-            return Err(SettleOutcome::Late);
+            self.report_discarded_failed_jobs((!will_retry).into());
+            // `Late` would tell the worker that its failed job is recorded.
+            return Err(if self.has(Feature::LastingFailedJobs) {
+                SettleOutcome::Unknown
+            } else {
+                SettleOutcome::Late
+            });
         }
         let now = self.meta.now;
         if !will_retry && let Some(segment) = self.segment_mut(tube, number) {
@@ -97,26 +116,77 @@ impl Machine {
         resolution: FailureResolution,
         exit: CheckedExit,
     ) -> SettleOutcome {
-        let key = match self.check_first_change(tube, item.job, exit, "resolution") {
-            Ok(key) => key,
+        let unresolved = match self.find_unresolved(tube, item.job, exit) {
+            Ok(unresolved) => unresolved,
             Err(outcome) => return outcome,
         };
-        let Some(number) = self.segment_of_failed_job(tube, item.job, exit) else {
-            return SettleOutcome::Late;
-        };
-        if !self.remember_change(key) {
+        if !self.has_memory_for_change() {
             return SettleOutcome::Unknown;
         }
-        if let Some(segment) = self.segment_mut(tube, number) {
+        self.record_resolution(tube, unresolved, item.attempt, resolution);
+        SettleOutcome::Applied
+    }
+
+    /// Sends the copy of a failed job, and resolves that job if the copy is stored.
+    pub(super) fn send_retry(
+        &mut self,
+        tube: TubeId,
+        retried: RetriedJob,
+        send: impl FnOnce(&mut Self) -> SendOutcome,
+    ) -> SendOutcome {
+        let unresolved = match self.find_unresolved(tube, retried.job, retried.exit) {
+            Ok(unresolved) => unresolved,
+            Err(SettleOutcome::Late) if retried.must_be_unresolved => {
+                return SendOutcome::Refused(QueueError::Resolved);
+            }
+            Err(SettleOutcome::Late) => return send(self),
+            Err(_) => return SendOutcome::Refused(QueueError::StaleCheck),
+        };
+        if !self.has_memory_for_change() {
+            return SendOutcome::Refused(QueueError::MemoryFull);
+        }
+        let outcome = send(self);
+        if outcome.job().is_ok() {
+            self.record_resolution(tube, unresolved, retried.attempt, FailureResolution::Resent);
+        }
+        outcome
+    }
+
+    /// Fails with `Late` if the job has been resolved or has left history since its check.
+    fn find_unresolved(
+        &self,
+        tube: TubeId,
+        job: JobId,
+        exit: CheckedExit,
+    ) -> Result<UnresolvedJob, SettleOutcome> {
+        let key = self.check_first_change(tube, job, exit, "resolution")?;
+        let segment = self.segment_of_failed_job(tube, job, exit);
+        Ok(UnresolvedJob {
+            job,
+            segment: segment.ok_or(SettleOutcome::Late)?,
+            exit_bytes: exit.bytes,
+            key,
+        })
+    }
+
+    fn record_resolution(
+        &mut self,
+        tube: TubeId,
+        unresolved: UnresolvedJob,
+        attempt: u32,
+        resolution: FailureResolution,
+    ) {
+        self.remember_change(unresolved.key);
+        if let Some(segment) = self.segment_mut(tube, unresolved.segment) {
             segment.failed_jobs = segment.failed_jobs.map(|count| count.saturating_sub(1));
             if let SegmentKind::Recent(summary) = &mut segment.kind {
-                summary.exit_bytes = summary.exit_bytes.saturating_sub(exit.bytes);
+                summary.exit_bytes = summary.exit_bytes.saturating_sub(unresolved.exit_bytes);
             }
         }
+        self.release_resolved_job(tube, unresolved.segment, unresolved.exit_bytes);
         self.reset_failure_streak(tube);
-        let event = Attempt::new(item.attempt, self.meta.now, resolution.event());
-        self.record_with_exit(tube, number, item.job, event);
-        SettleOutcome::Applied
+        let event = Attempt::new(attempt, self.meta.now, resolution.event());
+        self.record_with_exit(tube, unresolved.segment, unresolved.job, event);
     }
 
     /// See [`Disposition::FailingName`](crate::managed::Disposition::FailingName).
@@ -154,22 +224,22 @@ impl Machine {
         }
     }
 
+    fn has_memory_for_change(&self) -> bool {
+        self.has_memory(1, JOB_MEMORY_BYTES, MemoryPurpose::Growth)
+    }
+
     /// Stores a deduplication record under `key`, so that a job's failure is not reported or
-    /// resolved twice. Returns false if memory is full.
-    fn remember_change(&mut self, key: [u64; 2]) -> bool {
-        let has_memory = self.has_memory(1, JOB_MEMORY_BYTES, MemoryPurpose::Growth);
-        if has_memory {
-            let record = DedupRecord {
-                fingerprint: 0,
-                // Keep the record 10 s longer than a duplicate command stays valid, because the
-                // node that timestamps the command only estimates the cluster time.
-                expires_at: self.meta.now.after_ms(CHECK_VALID_MS + 10_000),
-                messages: Vec::new(),
-                waiter: None,
-            };
-            self.insert_dedup(key, record);
-        }
-        has_memory
+    /// resolved twice.
+    fn remember_change(&mut self, key: [u64; 2]) {
+        let record = DedupRecord {
+            fingerprint: 0,
+            // Keep the record 10 s longer than a duplicate command stays valid, because the node
+            // that timestamps the command only estimates the cluster time.
+            expires_at: self.meta.now.after_ms(CHECK_VALID_MS + 10_000),
+            messages: Vec::new(),
+            waiter: None,
+        };
+        self.insert_dedup(key, record);
     }
 
     /// Returns the segment that has the failed job's exit. Since the check, the job may have moved
@@ -224,6 +294,9 @@ impl Machine {
         counters.reviewed_until = counters.reviewed_until.max(until.min(now));
         self.mark_unchecked(tube, unchecked_until);
         self.trim_history(tube);
+        if self.has(Feature::LastingFailedJobs) {
+            self.trim_history_to_budget();
+        }
         SettleOutcome::Applied
     }
 
@@ -241,6 +314,11 @@ impl Machine {
         if let Some(counters) = self.failed_job_counters_mut(tube) {
             counters.expired = counters.expired.saturating_add(count);
         }
+    }
+
+    /// Counts failed jobs that expire for lack of room, which raises an alert.
+    pub(super) fn report_discarded_failed_jobs(&mut self, count: u64) {
+        self.report.discarded_failed_jobs = self.report.discarded_failed_jobs.saturating_add(count);
     }
 
     /// See [`Disposition::DismissExpired`](crate::managed::Disposition::DismissExpired).

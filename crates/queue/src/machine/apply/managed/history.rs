@@ -21,7 +21,7 @@ use crate::{
 
 /// A new segment starts when the newest one has reached 1/32 of the queue's age limit or size
 /// limit.
-const SEGMENTS_PER_LIMIT: u64 = 32;
+pub(super) const SEGMENTS_PER_LIMIT: u64 = 32;
 
 /// A segment stays open for at least this long unless it is full, because deleting a segment costs
 /// the store a range deletion.
@@ -66,6 +66,9 @@ impl Machine {
             if is_deleting || self.meta.history_bytes_max == Some(0) {
                 self.record_history_gap(tube, record.at);
                 self.count_expired_failed_jobs(tube, record.is_failed_job().into());
+                if !is_deleting {
+                    self.report_discarded_failed_jobs(record.is_failed_job().into());
+                }
                 continue;
             }
             if let Some(exit) = &mut record.exit {
@@ -108,7 +111,7 @@ impl Machine {
                     !retains && last.failed_jobs.is_some() == failed_jobs.is_some()
                 }
                 SegmentKind::Recent(_) => true,
-                SegmentKind::Retained => false,
+                SegmentKind::Retained(_) => false,
             };
             let has_room = at.ms_since(last.first_at) < segment_ms_max(age_max)
                 && last.bytes < self.segment_bytes_max(tube);
@@ -224,7 +227,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn queues_with_history(&self) -> Vec<TubeId> {
+    pub(crate) fn queues_with_history(&self) -> Vec<TubeId> {
         let tubes = self.queue_ids.iter().copied();
         tubes.filter(|tube| self.keeps_history(*tube)).collect()
     }

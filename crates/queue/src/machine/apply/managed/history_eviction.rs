@@ -1,23 +1,20 @@
 //! Keeps message history within its age limits, its size limit and the disk budget (ADR 0019).
 //!
-//! The unresolved failed jobs of an evicted segment move to a *retained* segment, so that successes
-//! go first (ADR 0040).
+//! The unresolved failed jobs of an evicted segment move to a retained segment
+//! (`retained_segments.rs`), so that successes go first.
 
 use trellis_types::Timestamp;
 
-use super::history::{RECORD_BYTES, segment_ms_max};
+use super::history::segment_ms_max;
 use crate::{
-    Change, Key, TubeId,
+    Feature, Key, TubeId,
     machine::{Machine, state::reduce},
-    managed::{FailedJobMove, FailureSummary, HistorySegment, Policy, SegmentKind},
+    managed::{HistorySegment, Policy, SegmentKind},
 };
 
 /// The maximum number of segments that one call evicts to meet the disk budget. The leader repeats
 /// its command if more must go.
 const SEGMENTS_PER_TRIM_MAX: usize = 1_000;
-
-/// When a queue has this many retained segments, the newest one keeps growing.
-const RETAINED_SEGMENTS_MAX: usize = 64;
 
 /// Recent records keep 1/8 of a size limit. A report can follow its job's deletion, and would
 /// otherwise not find the job in a history that is full of failed jobs.
@@ -36,37 +33,74 @@ impl Machine {
     /// Then updates the expiry timer.
     pub(crate) fn trim_history(&mut self, tube: TubeId) {
         loop {
-            let expired = self
-                .next_history_expiry(tube)
-                .filter(|(at, _)| *at <= self.meta.now)
-                .map(|(_, number)| number);
-            let Some(number) = expired.or_else(|| self.segment_over_size_limit(tube)) else {
+            if let Some((at, number)) = self.next_history_expiry(tube)
+                && at <= self.meta.now
+            {
+                self.expire_from_segment(tube, number);
+            } else if let Some(number) = self.segment_over_size_limit(tube) {
+                let lost = self.evict_segment(tube, number);
+                self.report_discarded_failed_jobs(lost);
+            } else {
                 break;
-            };
-            self.evict_segment(tube, number);
+            }
         }
         self.update_history_timer(tube);
+    }
+
+    /// Evicts a segment whose period has ended, or only its resolved jobs if the others may stay.
+    fn expire_from_segment(&mut self, tube: TubeId, number: u64) {
+        let may_stay = self.managed(tube).is_some_and(|managed| {
+            let segment = managed.history.segments.get(&number);
+            segment.is_some_and(|segment| {
+                segment.unresolved() > 0
+                    && self.segment_expiry(segment, &managed.config.policy) > self.meta.now
+            })
+        });
+        if may_stay {
+            self.remove_resolved_jobs(tube, number);
+        } else {
+            self.evict_segment(tube, number);
+        }
     }
 
     /// Evicts the oldest segments, of any queue, while the total size of history exceeds the disk
     /// budget.
     pub(crate) fn trim_history_to_budget(&mut self) {
-        let budget = self.meta.history_bytes_max.unwrap_or(u64::MAX);
-        let retained_max = budget.saturating_sub(budget / RECENT_SHARE_DIVISOR);
         for _ in 0..SEGMENTS_PER_TRIM_MAX {
-            let segments = if self.counts.retained_bytes > retained_max {
+            let Some((number, tube)) = self.segment_over_budget() else {
+                return;
+            };
+            let lost = self.evict_segment(tube, number);
+            self.report_discarded_failed_jobs(lost);
+            self.trim_history(tube);
+        }
+    }
+
+    /// Returns the segment that must go next because of the disk budget, and its queue.
+    fn segment_over_budget(&self) -> Option<(u64, TubeId)> {
+        let budget = self.meta.history_bytes_max?;
+        let (total, retained) = (self.counts.history_bytes, self.counts.retained_bytes);
+        if total <= budget {
+            return None;
+        }
+        let recent_share = budget / RECENT_SHARE_DIVISOR;
+        if !self.has(Feature::LastingFailedJobs) {
+            let segments = if retained > budget.saturating_sub(recent_share) {
                 &self.retained_segments
             } else {
                 &self.history_segments
             };
-            match segments.first_key_value() {
-                Some((&number, &tube)) if self.counts.history_bytes > budget => {
-                    self.evict_segment(tube, number);
-                    self.trim_history(tube);
-                }
-                _ => return,
-            }
+            let (number, tube) = segments.first_key_value()?;
+            return Some((*number, *tube));
         }
+        // Failed jobs can exceed the budget until the leader raises it.
+        let recent_max = budget.saturating_sub(retained).max(recent_share);
+        let excess = total.saturating_sub(retained).saturating_sub(recent_max);
+        let (&number, &tube) = self.history_segments.first_key_value()?;
+        let segment = self.managed(tube)?.history.segments.get(&number)?;
+        let may_wait = excess <= recent_max.min(UNREVIEWED_BYTES_MAX);
+        let stays = excess == 0 || (may_wait && self.awaits_review(tube, segment, 0));
+        (!stays).then_some((number, tube))
     }
 
     pub(super) fn clear_history(&mut self, tube: TubeId) {
@@ -94,23 +128,41 @@ impl Machine {
         }
     }
 
-    /// Returns the expiry time and the number of the queue's segment that expires next.
+    /// Returns when the next records of the queue expire, and the number of their segment.
     fn next_history_expiry(&self, tube: TubeId) -> Option<(Timestamp, u64)> {
         let managed = self.managed(tube)?;
-        let segments = &managed.history.segments;
+        let (segments, policy) = (&managed.history.segments, &managed.config.policy);
         let oldest_recent = segments.iter().find(|(_, segment)| !segment.is_retained());
         let candidates = segments.first_key_value().into_iter().chain(oldest_recent);
+        let resolved = self
+            .retained_segments_of(tube)
+            .filter_map(|(number, segment)| {
+                Some((self.resolved_jobs_expiry(segment, policy)?, *number))
+            });
         candidates
-            .map(|(number, segment)| (expiry(segment, &managed.config.policy), *number))
+            .map(|(number, segment)| (self.segment_expiry(segment, policy), *number))
+            .chain(resolved)
             .min()
     }
 
-    /// Returns the queue's retained segments, oldest first.
-    fn retained_segments_of(&self, tube: TubeId) -> impl Iterator<Item = (&u64, &HistorySegment)> {
-        let managed = self.managed(tube).into_iter();
-        managed
-            .flat_map(|managed| &managed.history.segments)
-            .take_while(|(_, segment)| segment.is_retained())
+    /// Returns when a segment exceeds its age limit, or 0 if `policy` keeps no history.
+    pub(crate) fn segment_expiry(&self, segment: &HistorySegment, policy: &Policy) -> Timestamp {
+        let failed_age = policy.failed_job_period(self.meta.feature_level);
+        let Some((age, failed_age)) = policy.history.zip(failed_age) else {
+            return Timestamp(0);
+        };
+        if !segment.is_retained() {
+            return segment.last_at.after(age);
+        }
+        // A retained segment can cover five hours of a week. It expires with its first job, so that
+        // no job exceeds the period.
+        let first_job_expiry = segment.first_at.after(failed_age);
+        if !self.has(Feature::LastingFailedJobs) {
+            return first_job_expiry;
+        }
+        // A segment from before the period was set can cover months, and end with a recent job.
+        let tolerance_ms = segment_ms_max(failed_age.as_ms());
+        first_job_expiry.max(segment.last_at.after(failed_age).before_ms(tolerance_ms))
     }
 
     /// Returns the segment that must go next because the queue exceeds its size limit.
@@ -171,7 +223,8 @@ impl Machine {
         has_failed_jobs && segment.has_changed_since(reviewed_until.before_ms(margin_ms))
     }
 
-    fn evict_segment(&mut self, tube: TubeId, number: u64) {
+    /// Returns the number of unresolved failed jobs that are deleted with the segment.
+    fn evict_segment(&mut self, tube: TubeId, number: u64) -> u64 {
         let segment = self.remove_segment(tube, number);
         let unchecked_until = if self.awaits_review(tube, &segment, 0) {
             segment.last_at.after_ms(1)
@@ -179,87 +232,23 @@ impl Machine {
             Timestamp(0)
         };
         self.record_missing_records(tube, segment.last_at, unchecked_until);
-        let period = self
-            .managed(tube)
-            .and_then(|managed| managed.config.policy.failed_job_period());
+        let period = self.managed(tube).and_then(|managed| {
+            managed
+                .config
+                .policy
+                .failed_job_period(self.meta.feature_level)
+        });
         if let SegmentKind::Recent(summary) = segment.kind
             && let Some(period) = period
             && segment.unresolved() > 0
         {
             // If the period has ended too, the retained segment expires in the same entry.
-            self.retain_failed_jobs(tube, number, segment, summary, period.as_ms());
+            self.retain_failed_jobs(tube, number, segment, summary, period);
+            0
         } else {
             self.expire_failed_jobs(tube, &segment);
+            segment.unresolved()
         }
-    }
-
-    /// Puts the failed jobs of a segment that has just been removed into a retained segment.
-    fn retain_failed_jobs(
-        &mut self,
-        tube: TubeId,
-        source: u64,
-        segment: HistorySegment,
-        summary: FailureSummary,
-        period_ms: u64,
-    ) {
-        let bytes_max = self.segment_bytes_max(tube);
-        let must_merge = !self.make_room_for_retained_segment(tube);
-        let mut retained = HistorySegment {
-            kind: SegmentKind::Retained,
-            ..segment
-        };
-        // When every job fails, copying would double the writes and delete no success.
-        let is_full_of_failed_jobs = segment.bytes >= bytes_max
-            && summary.exits == segment.unresolved()
-            && moved_bytes(&segment, summary) > segment.bytes / 4;
-        if is_full_of_failed_jobs && !must_merge {
-            self.insert_segment(tube, source, retained);
-            return;
-        }
-        retained.bytes = moved_bytes(&segment, summary);
-        let has_room = |last: &HistorySegment| {
-            last.unresolved() > 0
-                && last.bytes < bytes_max
-                && segment.last_at.ms_since(last.first_at) <= segment_ms_max(period_ms)
-        };
-        let open = self
-            .retained_segments_of(tube)
-            .last()
-            .filter(|(_, last)| must_merge || has_room(last))
-            .map(|(number, _)| *number);
-        let target = open.unwrap_or(source.saturating_sub(1));
-        self.mark_dirty(Key::HistorySegment(target));
-        let mut offset = 0;
-        if open.is_some() {
-            let earlier = self.remove_segment(tube, target);
-            offset = earlier.records;
-            retained = merge(&earlier, &retained);
-        }
-        self.insert_segment(tube, target, retained);
-        let moved = FailedJobMove {
-            source,
-            target,
-            offset,
-        };
-        self.report
-            .history_changes
-            .push(Change::FailedJobMove(moved));
-    }
-
-    /// Returns whether the queue can have another retained segment. If necessary, deletes one whose
-    /// jobs are all resolved, because jobs that join a much older segment would expire early.
-    fn make_room_for_retained_segment(&mut self, tube: TubeId) -> bool {
-        if self.retained_segments_of(tube).count() < RETAINED_SEGMENTS_MAX {
-            return true;
-        }
-        let resolved = self
-            .retained_segments_of(tube)
-            .find(|(_, segment)| segment.unresolved() == 0)
-            .map(|(number, _)| *number);
-        if let Some(number) = resolved {
-            self.remove_segment(tube, number);
-        }
-        resolved.is_some()
     }
 
     /// Accounts for the failed jobs of a segment that has been removed for good.
@@ -289,41 +278,5 @@ impl Machine {
             reduce(&mut self.counts.retained_bytes, segment.bytes);
         }
         segment
-    }
-}
-
-/// Returns when a segment exceeds its age limit, or 0 if `policy` keeps no history.
-fn expiry(segment: &HistorySegment, policy: &Policy) -> Timestamp {
-    let Some((age, failed_age)) = policy.history.zip(policy.failed_job_period()) else {
-        return Timestamp(0);
-    };
-    if !segment.is_retained() {
-        return segment.last_at.after(age);
-    }
-    // A retained segment can cover five hours of a week. It expires with its first job, so that no
-    // job exceeds the period.
-    segment.first_at.after(failed_age)
-}
-
-/// Estimates the size of a segment's failed jobs. Each keeps its exit and its latest report.
-fn moved_bytes(segment: &HistorySegment, summary: FailureSummary) -> u64 {
-    RECORD_BYTES
-        .saturating_add(summary.report_bytes_max)
-        .saturating_mul(segment.unresolved())
-        .saturating_add(summary.exit_bytes)
-        .min(segment.bytes)
-}
-
-fn merge(earlier: &HistorySegment, later: &HistorySegment) -> HistorySegment {
-    HistorySegment {
-        first_at: earlier.first_at,
-        last_at: later.last_at,
-        lowest_job: earlier.lowest_job.min(later.lowest_job),
-        highest_job: earlier.highest_job.max(later.highest_job),
-        records: earlier.records.saturating_add(later.records),
-        bytes: earlier.bytes.saturating_add(later.bytes),
-        hash: earlier.hash.wrapping_add(later.hash),
-        failed_jobs: Some(earlier.unresolved().saturating_add(later.unresolved())),
-        kind: SegmentKind::Retained,
     }
 }

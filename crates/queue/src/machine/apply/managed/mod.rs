@@ -44,6 +44,7 @@ mod receipt_handles;
 mod reindexing;
 mod report;
 mod resolve;
+mod retained_segments;
 mod retention;
 mod send;
 pub(super) mod settle;

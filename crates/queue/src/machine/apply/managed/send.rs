@@ -63,9 +63,15 @@ impl Machine {
             }
             let (message, is_matched) = self.apply_body_rule(tube, Cow::Borrowed(message));
             let key = message.key.as_ref().filter(|_| keeps_order);
-            let outcome = match key.and_then(|key| refused_keys.get(key)) {
-                Some(error) => SendOutcome::Refused(*error),
-                None => self.send_one(tube, &message, is_matched, out),
+            let mut send = |machine: &mut Self| machine.send_one(tube, &message, is_matched, out);
+            let outcome = if let Some(error) = key.and_then(|key| refused_keys.get(key)) {
+                SendOutcome::Refused(*error)
+            } else if let Some(retried) = &message.resolves
+                && self.has(Feature::ResolvingCopies)
+            {
+                self.send_retry(tube, **retried, send)
+            } else {
+                send(self)
             };
             let item = |job, duplicate| DedupItem {
                 index,
@@ -79,6 +85,8 @@ impl Machine {
                 SendOutcome::Replaced { job, old } => {
                     accepted.extend([item(job, false), item(old, true)]);
                 }
+                // Nobody will send this copy again, so it holds up no other.
+                SendOutcome::Refused(QueueError::Resolved) => {}
                 SendOutcome::Refused(error) => {
                     refused_keys.extend(key.map(|key| (key.clone(), error)))
                 }
