@@ -51,8 +51,9 @@ pub struct CopiedMessage {
     pub queue: String,
     /// False for a plain tube, which refuses an idempotency key.
     pub managed: bool,
-    /// Whether the original was an unresolved failed job, which the copy resolves.
-    #[serde(default)]
+    /// True if the original was an unresolved failed job, which the copy resolves. Otherwise omitted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
     pub unresolved: bool,
     /// The ID of the copy. Omitted in a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]

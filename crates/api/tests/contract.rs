@@ -165,7 +165,7 @@ fn the_manual_and_the_dashboard_have_every_setting() {
 #[test]
 fn every_mutating_route_takes_an_idempotency_key_or_is_a_documented_exception() {
     let (keyed, exceptions) = include_str!("../../../docs/guides/deduplication.md")
-        .split_once("ignore the idempotency key:")
+        .split_once("do not take the idempotency key.")
         .expect("two tables");
     let document = openapi();
     for (_, route) in ROUTES.iter().filter(|(_, route)| !route.method.is_safe()) {

@@ -9,7 +9,7 @@ use trellis_api::{
     from_body::BodySample,
     queues::{Preview, ProposedChange, Queue},
     routes::PreviewQueue,
-    settings::{Exhausted, Settings, validate_settings},
+    settings::{ChangedSettings, Exhausted, Settings, validate_settings},
 };
 
 use crate::{
@@ -36,6 +36,21 @@ pub struct Impact {
 }
 
 impl Impact {
+    /// Fails if `changes` remove the period of failed jobs, although that would shorten it.
+    pub(crate) fn check_unlimited(
+        &self,
+        queue: &str,
+        changes: &ChangedSettings,
+    ) -> Result<(), ClientError> {
+        if changes.failed_history_s == Some(None) && self.expires_failed_jobs_with_history {
+            let detail = format!(
+                "{queue}: only the upgraded cluster keeps failed jobs without a period; see `trellis upgrade finish`"
+            );
+            return Err(Problem::new(Code::UpgradeUnfinished, detail).into());
+        }
+        Ok(())
+    }
+
     /// Describes each kind of data that the change discards.
     pub fn warnings(&self, queue: &str) -> Vec<String> {
         let records = self.discards_history;
@@ -139,9 +154,9 @@ pub fn preview(
         }
         result => result?.parse()?,
     };
-    let has_no_period = settings
-        .as_ref()
-        .is_some_and(|settings| settings.failed_history_s.is_none());
+    let has_no_period = settings.as_ref().is_some_and(|settings| {
+        settings.history_s.is_some() && settings.failed_history_s.is_none()
+    });
     Ok(Impact {
         expires_failed_jobs_with_history: has_no_period && !keeps_failed_jobs,
         settings,

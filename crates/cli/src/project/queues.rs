@@ -92,6 +92,7 @@ fn plan_queue(
         change.settings = initial_settings(project, &step, &change);
     }
     let impact = preview(client, name, &change, dry_run)?;
+    impact.check_unlimited(name, &change.settings)?;
     // Only the cluster can compare header values, which it never returns.
     if impact.same_headers
         && let Some(headers) = desired

@@ -261,6 +261,7 @@ impl<'a> Plan<'a> {
                 consumer: None,
             };
             let impact = preview(client, name, &proposed, dry_run)?;
+            impact.check_unlimited(name, &changes)?;
             if impact.expires_failed_jobs_with_history
                 && let Some(period) = args.failed_history_fallback
             {

@@ -58,7 +58,7 @@ function Managed({ name, version, settings }) {
       // While the warning is shown, only its button can submit.
       if (!loss) {
         const discarded = json.retention_s ? await retentionWarning(name, json.retention_s) : '';
-        const warnings = [discarded, historyWarning(before, values), droppingWarning(before, values)].filter(Boolean);
+        const warnings = [discarded, await historyWarning(name, before, values), droppingWarning(before, values)].filter(Boolean);
         setLoss(warnings.join(' '));
         if (warnings.length > 0) return undefined;
       }
@@ -157,14 +157,20 @@ async function retentionWarning(name, seconds) {
 
 /**
  * Which history records a change deletes; empty if none.
+ * @param {string} name
  * @param {Values} from
  * @param {Values} to
  */
-function historyWarning(from, to) {
+async function historyWarning(name, from, to) {
   if (!from.history_s) return '';
   if (!to.history_s) return 'Turning history off deletes all records of finished jobs, including failed ones.';
   const size = (/** @type {Values} */ form) => Number(form.history_bytes || HISTORY_BYTES_DEFAULT);
-  const failedPeriod = (/** @type {Values} */ form) => Math.max(form.history_s, form.failed_history_s ?? Infinity);
+  // Until an upgrade is finished, failed jobs without a period go with the other records.
+  const isShorter = to.history_s < from.history_s || to.failed_history_s !== from.failed_history_s;
+  const json = { settings: { failed_history_s: null } };
+  const mayExpire = isShorter && !(await preview('POST', at`/queues/${name}/preview`, { json })).keeps_failed_jobs;
+  const failedPeriod = (/** @type {Values} */ form) =>
+    Math.max(form.history_s, form.failed_history_s ?? (mayExpire ? 0 : Infinity));
   const parts = [
     to.history_s < from.history_s && `records older than ${span(to.history_s)}`,
     failedPeriod(to) < failedPeriod(from) && `failed jobs older than ${span(failedPeriod(to))}`,

@@ -9,7 +9,7 @@
 //! The second form is an index entry. When a message leaves its queue, its exit record gets one
 //! index entry for the message's key and one for each label. The exit record of a failed job is
 //! also indexed under [`IndexTerm::FAILED`]. If the failure is reported after the exit, that entry
-//! is written together with the report.
+//! is written together with the report. Its resolution is indexed under [`IndexTerm::RESOLVED`].
 //!
 //! Numbers are big-endian. Those marked `!` are inverted, so that a forward scan of a segment
 //! returns the highest message IDs first.
@@ -81,6 +81,9 @@ pub struct IndexTerm(u32);
 impl IndexTerm {
     /// The search term under which the history index lists the deletion records of failed jobs.
     pub const FAILED: Self = Self(1);
+    /// The search term of the records that resolve failed jobs. It only saves reads, because release
+    /// 0.9.0 does not write it.
+    pub const RESOLVED: Self = Self(2);
 
     /// Returns the term for a message key.
     pub fn key(key: &str) -> Self {
@@ -121,6 +124,12 @@ pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, 
     put(key(stored.segment, None, id), encode_value(record, body));
     if record.is_failed_job() {
         put(key(stored.segment, Some(IndexTerm::FAILED), id), Vec::new());
+    }
+    if record.resolution().is_some() {
+        put(
+            key(stored.segment, Some(IndexTerm::RESOLVED), id),
+            Vec::new(),
+        );
     }
     if let Some(RecordLocation { segment, position }) = record
         .attempt

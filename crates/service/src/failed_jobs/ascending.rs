@@ -10,6 +10,13 @@ use trellis_types::JobId;
 /// The most IDs that are taken from a window, which is also the width of the narrowest window.
 const WINDOW_IDS_MAX: usize = 256;
 
+pub(super) enum Step {
+    Found(JobId),
+    /// No ID is left up to this one.
+    NoneUpTo(u64),
+    End,
+}
+
 pub(super) struct AscendingIds {
     /// The range that no window has covered yet, or `None` at the end.
     rest: Option<RangeInclusive<u64>>,
@@ -27,12 +34,12 @@ impl AscendingIds {
         }
     }
 
-    /// Returns the next ID. `scan` must visit the IDs of a range in any order, and may stop when the
+    /// Returns the next ID, or passes a window that has none. `scan` must visit the IDs of a range in any order, and may stop when the
     /// visitor returns false.
-    pub(super) fn next(
+    pub(super) fn step(
         &mut self,
         scan: impl Fn(RangeInclusive<u64>, &mut dyn FnMut(JobId) -> bool) -> io::Result<()>,
-    ) -> io::Result<Option<JobId>> {
+    ) -> io::Result<Step> {
         while self.window.is_empty()
             && let Some(rest) = self.rest.clone().filter(|rest| !rest.is_empty())
         {
@@ -53,8 +60,11 @@ impl AscendingIds {
                 self.width = self.width.saturating_mul(2);
             }
             self.rest = last.checked_add(1).map(|next| next..=end);
+            if self.window.is_empty() && last < end {
+                return Ok(Step::NoneUpTo(last));
+            }
         }
-        Ok(self.window.pop_first())
+        Ok(self.window.pop_first().map_or(Step::End, Step::Found))
     }
 }
 
@@ -78,8 +88,15 @@ mod tests {
             Ok(())
         };
         let mut ids = AscendingIds::new(1..=u64::MAX);
-        let found = std::iter::from_fn(|| ids.next(scan).expect("a scan"));
-        (found.take(count).map(|id| id.0).collect(), work.get())
+        let mut found = Vec::new();
+        while found.len() < count {
+            match ids.step(scan).expect("a scan") {
+                Step::Found(id) => found.push(id.0),
+                Step::NoneUpTo(_) => {}
+                Step::End => break,
+            }
+        }
+        (found, work.get())
     }
 
     #[test]

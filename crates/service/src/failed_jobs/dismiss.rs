@@ -27,7 +27,7 @@ pub(crate) async fn dismiss(
         }
         return Ok(FailedJobProgress {
             done: dismiss_expired(cx.local, &request.path, selection.dry_run).await?,
-            start: Cursor::default().to_string(),
+            start: Cursor::default().format(&[]),
             ..FailedJobProgress::default()
         });
     }

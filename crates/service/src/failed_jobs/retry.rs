@@ -11,11 +11,11 @@ use trellis_api::{
     routes,
 };
 use trellis_queue::managed::FailureResolution;
-use trellis_types::TubeName;
+use trellis_types::{JobId, TubeName};
 
 use super::{
     resolve::resolve,
-    scan::FinishedJob,
+    scan::{Cursor, FinishedJob},
     selection::{parse_cursor, select},
     successors::{Finding, Successors},
 };
@@ -105,8 +105,11 @@ async fn send_selected(
             .into_iter()
             .flat_map(|(_, keys)| keys),
     );
+    let first_new = cx
+        .local
+        .read_local(|replica| replica.machine.next_job_id())?;
     let results = sender.send_again(&originals).await;
-    count_results(&mut progress, to_send.into_iter().zip(results));
+    count_results(&mut progress, first_new, to_send.into_iter().zip(results));
     let mut progress = with_continuation(progress, selection, &sender)?;
     let is_first_page = selection
         .cursor
@@ -121,13 +124,16 @@ async fn send_selected(
     Ok(progress)
 }
 
+/// A copy with an ID below `first_new` is that of an earlier request with the same idempotency key.
 fn count_results<'a>(
     progress: &mut FailedJobProgress,
+    first_new: JobId,
     results: impl Iterator<Item = (&'a FinishedJob, CopyResult)>,
 ) {
     let mut full_keys = BTreeMap::new();
     for (job, result) in results {
         match result {
+            Ok(copy) if copy < first_new => progress.already_resent += 1,
             Ok(copy) => progress.copies.push(JobCopy {
                 original: message_id(job.id),
                 id: message_id(copy),
@@ -173,7 +179,9 @@ fn with_continuation(
             if sender.full_keys().len() > FULL_KEYS_MAX {
                 progress.next = None;
             } else if let Some(next) = &mut progress.next {
-                next.extend(sender.full_keys().map(|key| format!("-{key}")));
+                *next = Cursor::parse(next)?
+                    .0
+                    .format(&Vec::from_iter(sender.full_keys()));
             }
             Ok(progress)
         }

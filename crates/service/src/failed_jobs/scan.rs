@@ -1,7 +1,9 @@
 //! Finds the unresolved failed jobs, or other finished jobs, in a queue's history.
 
 use std::{
-    fmt, io,
+    cell::Cell,
+    collections::BTreeMap,
+    io,
     ops::{Range, RangeInclusive},
 };
 
@@ -10,10 +12,13 @@ use trellis_api::{
     search::Filter,
 };
 use trellis_node::{IndexTerm, MessageHistory, RecordId, StoredRecord};
-use trellis_queue::managed::{CheckedExit, HistorySegment, SegmentKind};
+use trellis_queue::{
+    Feature,
+    managed::{CheckedExit, HistorySegment, SegmentKind},
+};
 use trellis_types::{JobId, Timestamp, TubeName};
 
-use super::ascending::AscendingIds;
+use super::ascending::{AscendingIds, Step};
 use crate::{
     calendar::Calendar,
     history::{
@@ -21,6 +26,7 @@ use crate::{
         identity,
         render::{message_view, outcome},
         report::{Amender, amended_exit, checked_exit},
+        search::index_term,
     },
     local::{LocalQueues, StateView},
     messages::scan::{READ_BYTES_MAX, SEEK_COST_BYTES},
@@ -30,6 +36,9 @@ use crate::{
 /// that more jobs have failed, the list is reused until it is [`LONG_LIST_AGE_MS`] old.
 const LONG_LIST_JOBS: usize = 1_000;
 const LONG_LIST_AGE_MS: u64 = 30_000;
+
+/// What a scan counts for a record besides its body, so that it ends after 250,000 small ones.
+const SCANNED_RECORD_BYTES: usize = 256;
 
 /// A finished job without its body.
 pub(crate) struct FinishedJob {
@@ -73,6 +82,8 @@ pub(super) struct Cursor {
     /// The segment and position at which history ended when the scan began. The scan ignores later
     /// records, so that a bulk retry does not retry its own copies if they fail too.
     end: (u64, u64),
+    /// When the scan began, or 0 if that is unknown. A later job can move to a segment before `end`.
+    began_at: Timestamp,
 }
 
 /// A queue's history at one point in time. Its methods read from disk.
@@ -87,6 +98,7 @@ pub(crate) struct QueueHistory<'a> {
     /// See [`trellis_queue::managed::HistoryView::checked_since`].
     pub(super) checked_since: Option<Timestamp>,
     pub(crate) now: Timestamp,
+    feature_level: u32,
 }
 
 /// Calls `read` with the queue's history, on a thread that may block. The list of history segments
@@ -118,11 +130,12 @@ pub(crate) async fn read_queue_history<R: Send + 'static>(
             counts,
             coverage,
             replica.calendar(),
+            machine.feature_level(),
             name,
         ))
     };
     let found = local.read_history(read_state, move |state, reader| {
-        let Some((segments, counts, coverage, calendar, queue)) = state else {
+        let Some((segments, counts, coverage, calendar, feature_level, queue)) = state else {
             return Ok(None);
         };
         read(&QueueHistory {
@@ -134,6 +147,7 @@ pub(crate) async fn read_queue_history<R: Send + 'static>(
             complete_since: coverage.map(|coverage| coverage.complete_since),
             checked_since: coverage.map(|coverage| coverage.checked_since),
             now: calendar.now,
+            feature_level,
         })
         .map(Some)
     });
@@ -149,8 +163,11 @@ impl QueueHistory<'_> {
             .segments
             .last()
             .map(|(number, last)| (*number, last.records));
+        // Below this level, the next request may reach a node that cannot parse the time.
+        let has_time = Feature::LastingFailedJobs.is_enabled_at(self.feature_level);
         Cursor {
             end: end.unwrap_or_default(),
+            began_at: if has_time { self.now } else { Timestamp(0) },
             ..Cursor::default()
         }
     }
@@ -196,10 +213,12 @@ impl QueueHistory<'_> {
             .max();
         let first = lowest.unwrap_or(0).max(cursor.after.saturating_add(1));
         let mut candidates = AscendingIds::new(first..=highest.unwrap_or(0));
+        // The bytes that the request has read.
+        let bytes = Cell::new(0);
         let scan = |ids: RangeInclusive<u64>, visit: &mut dyn FnMut(JobId) -> bool| {
             for &&(number, segment) in &segments {
                 if segment.lowest_job <= *ids.end() && segment.highest_job >= *ids.start() {
-                    self.scan_candidates(number, segment, conditions, &ids, &mut |id| {
+                    self.scan_candidates(number, segment, conditions, &ids, &bytes, &mut |id| {
                         (number, id.position) >= cursor.end || visit(id.job)
                     })?;
                 }
@@ -208,28 +227,41 @@ impl QueueHistory<'_> {
         };
         let limit = conditions.limit.unwrap_or(PAGE_JOBS_MAX);
         let mut jobs = Vec::new();
-        let mut bytes = 0;
         let mut after = cursor.after;
-        while let Some(id) = candidates.next(scan)? {
-            if jobs.len() >= limit || bytes >= READ_BYTES_MAX {
-                let ahead = segments
-                    .iter()
-                    .find(|(_, segment)| segment.highest_job > after);
-                let next = Cursor {
-                    segment: ahead.map_or(0, |(number, _)| *number),
-                    after,
-                    ..cursor
-                };
-                return Ok((jobs, Some(next)));
+        loop {
+            let step = candidates.step(scan)?;
+            let is_full = jobs.len() >= limit || bytes.get() >= READ_BYTES_MAX;
+            match step {
+                Step::End => return Ok((jobs, None)),
+                // A page ends only after some progress.
+                Step::Found(_) if is_full && after > cursor.after => break,
+                Step::Found(id) => {
+                    if let Some(stored) = self.unresolved_exit(id)? {
+                        bytes.update(|bytes| bytes + stored.kept_bytes());
+                        if cursor.began_at.0 == 0 || stored.record.at <= cursor.began_at {
+                            jobs.extend(self.select(stored, conditions));
+                        }
+                    }
+                    after = id.0;
+                    bytes.update(|bytes| bytes + SEEK_COST_BYTES);
+                }
+                Step::NoneUpTo(last) => {
+                    after = last;
+                    if bytes.get() >= READ_BYTES_MAX {
+                        break;
+                    }
+                }
             }
-            if let Some(stored) = self.unresolved_exit(id)? {
-                bytes += stored.kept_bytes();
-                jobs.extend(self.select(stored, conditions));
-            }
-            after = id.0;
-            bytes += SEEK_COST_BYTES;
         }
-        Ok((jobs, None))
+        let ahead = segments
+            .iter()
+            .find(|(_, segment)| segment.highest_job > after);
+        let next = Cursor {
+            segment: ahead.map_or(0, |(number, _)| *number),
+            after,
+            ..cursor
+        };
+        Ok((jobs, Some(next)))
     }
 
     /// Refreshes the cached list of the queue's unresolved failed jobs. Returns whether the list is
@@ -286,27 +318,51 @@ impl QueueHistory<'_> {
             if left == 0 {
                 continue;
             }
-            let mut result = Ok(None);
-            let failed = Some(IndexTerm::FAILED);
-            self.reader
-                .scan(number, failed, RecordId::FIRST, &mut |mut stored| {
-                    let cost = SEEK_COST_BYTES + stored.kept_bytes();
-                    result = amender.amend(&mut stored);
-                    if let Ok(None) = result
-                        && let Some(job) = self.select(stored, &Conditions::default())
-                    {
-                        visit(job);
-                        bytes += cost;
-                        left -= 1;
-                    }
-                    result.is_ok() && left > 0 && bytes < READ_BYTES_MAX
-                })?;
-            result?;
+            self.scan_unresolved(number, &mut |mut stored| {
+                let cost = SEEK_COST_BYTES + stored.kept_bytes();
+                if amender.amend(&mut stored)?.is_none()
+                    && let Some(job) = self.select(stored, &Conditions::default())
+                {
+                    visit(job);
+                    bytes += cost;
+                    left -= 1;
+                }
+                Ok(left > 0 && bytes < READ_BYTES_MAX)
+            })?;
             if bytes >= READ_BYTES_MAX {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    /// Visits the exits of a segment's failed jobs, highest ID first, until `visit` returns false. It
+    /// does not read those that the index shows to be resolved, but the caller must check the others.
+    fn scan_unresolved(
+        &self,
+        number: u64,
+        visit: &mut dyn FnMut(StoredRecord) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        let reader = self.reader;
+        let mut resolutions = BTreeMap::new();
+        reader.scan_index(number, IndexTerm::RESOLVED, RecordId::FIRST, &mut |id| {
+            resolutions.entry(id.job).or_insert(id.position);
+            true
+        })?;
+        let mut result = Ok(true);
+        reader.scan_index(number, IndexTerm::FAILED, RecordId::FIRST, &mut |id| {
+            // An entry at the exit itself is that of a label with the same hash.
+            if resolutions.get(&id.job) <= Some(&id.position) {
+                let mut exit = None;
+                let read = reader.scan(number, None, id, &mut |stored| {
+                    exit = Some(stored);
+                    false
+                });
+                result = read.and_then(|()| exit.map_or(Ok(true), &mut *visit));
+            }
+            matches!(result, Ok(true))
+        })?;
+        result.map(drop)
     }
 
     /// Returns the job with this ID if it matches.
@@ -328,13 +384,15 @@ impl QueueHistory<'_> {
     }
 
     /// Visits the IDs of the records in a history segment that may describe the exit of a matching
-    /// job with one of these `ids`, highest first. The caller must check each one.
+    /// job with one of these `ids`, highest first. The caller must check each one. The records that
+    /// this reads count toward `bytes`.
     fn scan_candidates(
         &self,
         number: u64,
         segment: HistorySegment,
         conditions: &Conditions,
         ids: &RangeInclusive<u64>,
+        bytes: &Cell<usize>,
         visit: &mut dyn FnMut(RecordId) -> bool,
     ) -> io::Result<()> {
         let from = RecordId::first_of(JobId(*ids.end()));
@@ -344,8 +402,10 @@ impl QueueHistory<'_> {
                 .reader
                 .scan_index(number, IndexTerm::FAILED, from, &mut visit_id);
         }
-        self.reader.scan(number, None, from, &mut |stored| {
+        let term = index_term(&conditions.filter);
+        self.reader.scan(number, term, from, &mut |stored| {
             let job = stored.record.job;
+            bytes.update(|bytes| bytes + SCANNED_RECORD_BYTES + stored.kept_bytes());
             let found = stored
                 .record
                 .exit
@@ -407,27 +467,36 @@ impl Cursor {
     pub(super) fn rewound(self) -> Self {
         Self {
             end: self.end,
+            began_at: self.began_at,
             ..Self::default()
         }
     }
-}
 
-impl fmt::Display for Cursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}-{}-{}-{}",
-            self.segment, self.after, self.end.0, self.end.1
-        )
+    /// Formats the cursor as numbers: its position, when it began, and then the `extra` ones.
+    pub(super) fn format(self, extra: &[u64]) -> String {
+        let mut numbers = vec![self.segment, self.after, self.end.0, self.end.1];
+        if self.began_at.0 > 0 || !extra.is_empty() {
+            numbers.push(self.began_at.0);
+        }
+        let numbers = numbers.iter().chain(extra).map(u64::to_string);
+        Vec::from_iter(numbers).join("-")
     }
-}
 
-impl From<[u64; 4]> for Cursor {
-    fn from([segment, after, last, records]: [u64; 4]) -> Self {
-        Self {
+    /// The reverse of [`Self::format`].
+    pub(super) fn parse(text: &str) -> Result<(Self, Vec<u64>), Problem> {
+        let numbers: Result<Vec<u64>, _> = text.split('-').map(str::parse).collect();
+        let numbers = numbers.unwrap_or_default();
+        let Some((&[segment, after, last, records], rest)) = numbers.split_first_chunk() else {
+            let detail = "expected the `next` or `start` value of an earlier response";
+            return Err(Problem::malformed("cursor", detail));
+        };
+        let (began_at, extra) = rest.split_first().unwrap_or((&0, &[]));
+        let cursor = Self {
             segment,
             after,
             end: (last, records),
-        }
+            began_at: Timestamp(*began_at),
+        };
+        Ok((cursor, extra.to_vec()))
     }
 }

@@ -69,8 +69,8 @@ pub(super) async fn select(
             None => history.page(&conditions, cursor)?,
         };
         let mut progress = FailedJobProgress {
-            start: cursor.rewound().to_string(),
-            next: next.map(|next| next.to_string()),
+            start: cursor.rewound().format(&[]),
+            next: next.map(|next| next.format(&[])),
             ..FailedJobProgress::default()
         };
         if conditions.limit.is_some() {
@@ -95,19 +95,9 @@ fn parse_ids(ids: &[String]) -> Result<BTreeSet<JobId>, Problem> {
     ids.iter().map(|id| parse_id("ids", id)).collect()
 }
 
-/// Returns the position of the selection's cursor, and the keys that earlier pages found full. The
-/// text has the four numbers of the position, and then those of the keys.
+/// Returns the position of the selection's cursor, and the keys that earlier pages found full.
 pub(super) fn parse_cursor(
     selection: &FailedJobSelection,
 ) -> Result<Option<(Cursor, Vec<KeyHash>)>, Problem> {
-    let Some(text) = &selection.cursor else {
-        return Ok(None);
-    };
-    let numbers: Result<Vec<u64>, _> = text.split('-').map(str::parse).collect();
-    let numbers = numbers.unwrap_or_default();
-    let Some((position, full_keys)) = numbers.split_first_chunk() else {
-        let detail = "expected the `next` or `start` value of an earlier response";
-        return Err(Problem::malformed("cursor", detail));
-    };
-    Ok(Some((Cursor::from(*position), full_keys.to_vec())))
+    selection.cursor.as_deref().map(Cursor::parse).transpose()
 }

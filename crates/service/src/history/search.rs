@@ -10,7 +10,7 @@ use trellis_api::{
     history::{RESENT_FROM, SearchQuery, SearchResults},
     messages::{Message, MessageState},
     routes,
-    search::PAGE_SIZE_MAX,
+    search::{Filter, PAGE_SIZE_MAX},
 };
 use trellis_node::{IndexTerm, MessageHistory, PinnedBody, RecordId, StoredRecord};
 use trellis_queue::managed::{HistoryRecord, HistorySegment, MessageView};
@@ -196,6 +196,14 @@ pub(crate) async fn search(
     Ok(Reply::from(results).with_permit(page.permit))
 }
 
+/// Returns the term under which history indexes all exits that match `filter`, if there is one.
+pub(crate) fn index_term(filter: &Filter) -> Option<IndexTerm> {
+    // A label is usually more selective than a key.
+    let label = filter.labels.first_key_value();
+    let term = label.map(|(name, value)| IndexTerm::label(name, value));
+    term.or(filter.key.as_deref().map(IndexTerm::key))
+}
+
 /// Returns the period between two RFC 3339 times, in milliseconds since 1970.
 pub(crate) fn parse_period(
     since: Option<&str>,
@@ -375,11 +383,7 @@ impl Search {
         start: (u64, RecordId),
         now: Timestamp,
     ) -> io::Result<()> {
-        let filter = &self.query.list.filter;
-        // A label is usually more selective than a key.
-        let label = filter.labels.first_key_value();
-        let term = label.map(|(name, value)| IndexTerm::label(name, value));
-        let term = term.or(filter.key.as_deref().map(IndexTerm::key));
+        let term = index_term(&self.query.list.filter);
         let mut amender = Amender::new(reader, segments);
         page.next = None;
         if !self.query.ids.is_empty() {

@@ -151,11 +151,9 @@ fn two_operators_who_resend_the_same_matches_send_one_copy_of_each() {
     );
 
     // A deleted copy stands for its original, and can be sent again itself.
-    call(
-        &group,
-        "POST queues/q/actions",
-        &json!({"action": "delete", "all": true}),
-    );
+    let selected = call(&group, "POST queues/q/selections", &json!({"all": true}));
+    let purge = json!({"action": "delete", "selection": selected["selection"]});
+    assert_eq!(call(&group, "POST queues/q/actions", &purge)["done"], 3);
     let resend = |state: &str| {
         let line = format!("POST queues/q/finished/resend?state={state}");
         let progress = call(&group, &line, &json!({"all": true}));

@@ -52,7 +52,7 @@ fn a_search_finds_each_job_once_although_all_change_their_state_between_its_page
                 .map(|job| json!({"lease_id": job["lease_id"]}))
                 .collect();
             let (fail, rest) = leases.split_at(leases.len() / 3);
-            let settle = json!({"fail": fail, "reject": rest[..fail.len()]});
+            let settle = json!({"fail": fail, "dead": rest[..fail.len()]});
             let settled = call(&group, "POST queues/q/settle", &settle);
             assert!(settled["code"].is_null(), "{settled}");
         }

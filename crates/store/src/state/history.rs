@@ -225,7 +225,7 @@ impl StoredHistory {
         let last = queue
             .windows
             .iter()
-            .rfind(|(_, queued)| !queued.records.is_empty() || !queued.moves.is_empty());
+            .rfind(|(_, queued)| queued.changes_history());
         let index = last.map_or(0, |(_, window)| window.applied.index);
         Self {
             context: context.clone(),

@@ -45,6 +45,10 @@ pub(crate) struct WriteWindow {
 }
 
 impl WriteWindow {
+    pub(crate) fn changes_history(&self) -> bool {
+        !self.records.is_empty() || !self.moves.is_empty() || !self.removals.is_empty()
+    }
+
     pub(crate) fn empty(applied: Position, membership: Membership) -> Self {
         Self {
             applied,

@@ -122,7 +122,12 @@ fn create_queues(remote: &Remote, queues: &Queues, state: &State) -> Result<(), 
     notice("creating the queues in the new shard");
     let create = |name: &TubeName| {
         let queue = &queues[name];
-        remote.call_when_routed(&PutQueue::request(name.clone(), queue.settings.clone()))?;
+        let mut settings = queue.settings.clone();
+        // The request would keep the history settings that it omits.
+        settings.history_s.get_or_insert(None);
+        settings.history_bytes.get_or_insert(None);
+        settings.failed_history_s.get_or_insert(None);
+        remote.call_when_routed(&PutQueue::request(name.clone(), settings))?;
         // A job that ran during the hold could not put its successor.
         remote.set_pause(name, u32::MAX)
     };

@@ -174,7 +174,7 @@ fn a_failed_job_counts_once_however_often_nodes_report_and_resolve_it() {
         );
         assert_eq!(fixture.failed_jobs(), (2, 1), "at {second} s");
     }
-    assert_eq!(fixture.at(4_000).tick().failed_jobs(), (2, 0));
+    assert_eq!(fixture.at(4_000).tick().failed_jobs(), (2, 1));
 }
 
 #[test]

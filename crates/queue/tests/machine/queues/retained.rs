@@ -316,7 +316,7 @@ fn a_shorter_period_applies_to_retained_jobs() {
     assert_eq!(queue.counts(), (1, 0));
     queue
         .fixture
-        .configure_queue(queue.client, "q", periods(150, None));
+        .configure_queue(queue.client, "q", periods(100, Some(150)));
     assert_eq!((queue.counts(), queue.bytes()), ((0, 1), 0));
 }
 

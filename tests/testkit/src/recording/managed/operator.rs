@@ -495,7 +495,7 @@ impl<P: Environment> Operator<'_, P> {
             // This deletion must be refused. The audit below shows whether it removed any dead
             // letters.
             let response = context
-                .send_retrying(&self.delete_request(&context.name("dead")).await?)
+                .send_retrying(&self.delete_request(&context.name("dead"), "").await?)
                 .await;
             if response.body["code"] != "in_use" {
                 return Err(format!(
@@ -516,21 +516,30 @@ impl<P: Environment> Operator<'_, P> {
         Ok(())
     }
 
-    async fn delete_request(&self, queue: &str) -> Result<Request, String> {
+    async fn delete_request(&self, queue: &str, parameters: &str) -> Result<Request, String> {
         let selection = self.select(queue, &json!({"all": true})).await?;
         Ok(Request::queue(
             "DELETE",
             queue,
-            &format!("?selection={selection}"),
+            &format!("?selection={selection}{parameters}"),
         ))
     }
 
     async fn delete(&self, queue: &str) -> Result<(), String> {
         let context = self.context;
         let mut started = false;
+        let mut parameters = "";
         loop {
             if !started {
-                let response = context.send_once(&self.delete_request(queue).await?).await;
+                let request = self.delete_request(queue, parameters).await?;
+                let response = context.send_once(&request).await;
+                // Only a node that asks for this parameter knows it.
+                if response
+                    .as_ref()
+                    .is_some_and(|response| response.body["field"] == "failed_jobs")
+                {
+                    parameters = "&failed_jobs=true";
+                }
                 // `in_use` means that a late duplicate request has recreated the main queue, which
                 // refers to this one. Give up in that case.
                 if response.is_some_and(|response| response.body["code"] == "in_use") {
