@@ -51,7 +51,8 @@ pub struct CopiedMessage {
     pub queue: String,
     /// False for a plain tube, which refuses an idempotency key.
     pub managed: bool,
-    /// True if the original was an unresolved failed job, which the copy resolves. Otherwise omitted.
+    /// True if the original was an unresolved failed job, which the copy resolves. Otherwise
+    /// omitted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub unresolved: bool,

@@ -355,8 +355,8 @@ routes! {
     /// Send all matching finished messages again
     ///
     /// Sends one copy of each selected message that has none yet, also if several callers ask at
-    /// once. One request handles up to 2,000 messages, oldest first, and is safe to repeat. It skips
-    /// the messages of full keys.
+    /// once. One request handles up to 2,000 messages, oldest first, and is safe to repeat. It
+    /// skips the messages of full keys.
     ResendMatches(TubeName, ResendQuery, FailedJobSelection) -> FailedJobProgress {
         post "/v1/queues/{queue}/finished/resend", Admin on Queue at QueueOwner as BulkChange;
         resend_matches(tag = "messages", params(QueuePath, ResendQuery), request_body = FailedJobSelection)

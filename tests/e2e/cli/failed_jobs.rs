@@ -178,12 +178,19 @@ fn check_retries(shell: Shell) {
 }
 
 fn check_unchecked_retry(shell: &Shell, reason: &str) {
-    for line in ["queues retry mail 1", "queues retry mail --state failed"] {
-        shell.run(line, "").expect_exit(1, reason);
+    for line in [
+        "retry mail 1",
+        "retry mail --state failed --yes",
+        "resend mail --state failed --yes",
+    ] {
+        shell
+            .run(&format!("queues {line}"), "")
+            .expect_exit(1, reason)
+            .expect_exit(1, "pass --force");
     }
     shell.prints("queues failed mail", "msg_1");
     assert_eq!(shell.get("mail")["ready"], 0);
-    shell.prints("queues resend mail --state failed --yes", reason);
+    shell.prints("queues retry mail --state failed --yes --force", reason);
     shell.prints(
         "queues resend mail --state failed --yes",
         "1 skipped (already resent)",

@@ -1,6 +1,7 @@
 //! Rolling upgrades from the previous release, and the data and backups of all releases.
 
 mod data_dirs;
+mod failed_jobs;
 mod fast_election;
 mod mixed_groups;
 mod mixed_versions;

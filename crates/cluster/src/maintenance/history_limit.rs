@@ -126,9 +126,9 @@ impl HistoryLimiter {
 /// Returns a new history limit, unless `current_limit` still suits these disks.
 ///
 /// The *spare space* is the smallest free space above 1.25 times the threshold, minus the size of
-/// the jobs' bodies. History therefore shrinks as jobs fill a disk, and leaves space for a snapshot.
-/// It never shrinks below its failed jobs and a few recent records. A new limit keeps a distance
-/// from both bounds, so that small changes do not change it again.
+/// the jobs' bodies. History therefore shrinks as jobs fill a disk, and leaves space for a
+/// snapshot. It never shrinks below its failed jobs and a few recent records. A new limit keeps a
+/// distance from both bounds, so that small changes do not change it again.
 fn new_limit(
     threshold: DiskThreshold,
     disks: &[DiskSpace],

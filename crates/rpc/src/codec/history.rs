@@ -81,8 +81,8 @@ pub struct IndexTerm(u32);
 impl IndexTerm {
     /// The search term under which the history index lists the deletion records of failed jobs.
     pub const FAILED: Self = Self(1);
-    /// The search term of the records that resolve failed jobs. It only saves reads, because release
-    /// 0.9.0 does not write it.
+    /// The search term of the records that resolve failed jobs. It only saves reads, because
+    /// release 0.9.0 does not write it.
     pub const RESOLVED: Self = Self(2);
 
     /// Returns the term for a message key.

@@ -34,8 +34,8 @@ impl AscendingIds {
         }
     }
 
-    /// Returns the next ID, or passes a window that has none. `scan` must visit the IDs of a range in any order, and may stop when the
-    /// visitor returns false.
+    /// Returns the next ID, or passes a window that has none. `scan` must visit the IDs of a range
+    /// in any order, and may stop when the visitor returns false.
     pub(super) fn step(
         &mut self,
         scan: impl Fn(RangeInclusive<u64>, &mut dyn FnMut(JobId) -> bool) -> io::Result<()>,

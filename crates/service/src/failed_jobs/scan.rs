@@ -82,7 +82,8 @@ pub(super) struct Cursor {
     /// The segment and position at which history ended when the scan began. The scan ignores later
     /// records, so that a bulk retry does not retry its own copies if they fail too.
     end: (u64, u64),
-    /// When the scan began, or 0 if that is unknown. A later job can move to a segment before `end`.
+    /// When the scan began, or 0 if that is unknown. A later job can move to a segment before
+    /// `end`.
     began_at: Timestamp,
 }
 
@@ -336,8 +337,9 @@ impl QueueHistory<'_> {
         Ok(true)
     }
 
-    /// Visits the exits of a segment's failed jobs, highest ID first, until `visit` returns false. It
-    /// does not read those that the index shows to be resolved, but the caller must check the others.
+    /// Visits the exits of a segment's failed jobs, highest ID first, until `visit` returns false.
+    /// It does not read those that the index shows to be resolved, but the caller must check the
+    /// others.
     fn scan_unresolved(
         &self,
         number: u64,

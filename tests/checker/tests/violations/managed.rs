@@ -545,7 +545,8 @@ fn history_contradicts_no_client_and_has_gaps_only_for_a_reason() {
 
 #[test]
 fn a_failed_job_is_unresolved_dismissed_or_copied_once_even_on_a_full_disk() {
-    // Whether it was retried and dismissed, its dismissals and copies, and whether it is unresolved.
+    // Whether it was retried and dismissed, its dismissals and copies, and whether it is
+    // unresolved.
     for (was_retried, was_dismissed, dismissals, copies, is_unresolved, passes) in [
         (false, false, 0, 0, true, true),
         (true, false, 0, 1, false, true),

@@ -102,8 +102,8 @@ impl Machine {
                 .take(count_max)
                 .collect()
         } else {
-            // Each page sorts again. For pages of 100, sorting 10,000 IDs therefore costs as much as
-            // one pass over a million jobs.
+            // Each page sorts again. For pages of 100, sorting 10,000 IDs therefore costs as much
+            // as one pass over a million jobs.
             let break_even = self.jobs.len().saturating_mul(100).isqrt();
             count_max = count_max.min(usize::try_from(break_even).unwrap_or(usize::MAX));
             let phases = [Phase::Ready, Phase::Delayed, Phase::InFlight].into_iter();

@@ -1,5 +1,5 @@
-//! Checks the part of M10 that no fault excuses: each failed job is unresolved, dismissed, or copied
-//! exactly once.
+//! Checks the part of M10 that no fault excuses: each failed job is unresolved, dismissed, or
+//! copied exactly once.
 
 use super::trace::ScenarioTrace;
 use crate::{
