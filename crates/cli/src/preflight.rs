@@ -56,7 +56,7 @@ impl Impact {
         let records = self.discards_history;
         let history = (records > 0).then(|| {
             let plural = if records == 1 { "" } else { "s" };
-            format!("{queue}: the change deletes up to {records} record{plural} of its history")
+            format!("{queue}: the change deletes up to {records} record{plural} of its history, including any failed jobs among them")
         });
         let dropping = self.starts_dropping.then(|| {
             format!(

@@ -28,7 +28,7 @@ pub(crate) fn refuse_key(cx: &Context<'_>, action: &str) -> Result<(), Problem> 
         return Ok(());
     }
     let detail = format!(
-        "{action} cannot recognize a repeated request: omit the Idempotency-Key, or send the message to a managed queue"
+        "{action} cannot recognize a repeated request: omit the Idempotency-Key, or use `POST …/messages` of a managed queue"
     );
     Err(Problem::malformed("Idempotency-Key", detail))
 }

@@ -102,6 +102,12 @@ pub(crate) fn import(
         Err(error) => return Err(Failure::new(Exit::Unreachable, error.to_string())),
     };
     let clusters = resume::check_target(&mut target, args, &earlier_runs, skipped)?;
+    if skipped > 0 {
+        let jobs = job_count_text(skipped);
+        notice(&format!(
+            "skipping {jobs} that the --progress file lists as imported"
+        ));
+    }
     let mut plan = || {
         if !has_queues {
             return Ok((None, Vec::new()));

@@ -11,8 +11,8 @@ use trellis_cli::{
 };
 
 use crate::{
-    args::ImportArgs, progress_file::ProgressFile, report::job_count_text,
-    server_error::ServerError, sink::server::Target, source::file::FileSource,
+    args::ImportArgs, progress_file::ProgressFile, server_error::ServerError, sink::server::Target,
+    source::file::FileSource,
 };
 
 /// Removes the jobs that earlier runs have copied from `source`, and returns their number. Fails if
@@ -35,14 +35,7 @@ pub(crate) fn skip_copied_jobs(
     source
         .jobs
         .retain(|job| !earlier_runs.is_copied(job.header.job));
-    let skipped = (total - source.jobs.len()) as u64;
-    if skipped > 0 {
-        notice(&format!(
-            "skipping {} that the --progress file lists as imported",
-            job_count_text(skipped)
-        ));
-    }
-    Ok(skipped)
+    Ok((total - source.jobs.len()) as u64)
 }
 
 /// Fails if the earlier runs, which have copied `copied` jobs, had another target. The absence of

@@ -73,6 +73,9 @@ pub fn is_past_deadline(body: &[u8], unix_ms: u64) -> bool {
 }
 
 fn deadline_of(body: &[u8]) -> Option<f64> {
+    // Most jobs have none, and need not be parsed. Laravel then writes `"retryUntil":null`.
+    const FIELD: &[u8] = b"\"retryUntil\"";
+    memmem::find_iter(body, FIELD).find(|at| !body[at + FIELD.len()..].starts_with(b":null"))?;
     let job = Object::parse(body)?;
     job.get("displayName")?;
     // Laravel stores whatever the job returns, and PHP compares a numeric string as a number.

@@ -298,8 +298,8 @@ pub enum QueuesCommand {
     ///
     /// Dead letters include its buried messages and its messages in the dead-letter queue. The
     /// failure count of each message is reset. A failed job is sent as a copy, unless a later job
-    /// does the same work. If Trellis cannot check for such a job, it asks for confirmation; --yes
-    /// sends the copy without asking.
+    /// does the same work. If Trellis cannot check for such a job, it asks on a terminal, and
+    /// otherwise skips the job unless --force is given.
     ///
     /// A failed Laravel job is skipped if its `retryUntil` has passed. Dead letters are not
     /// checked, so Laravel fails such a job without running it.

@@ -125,7 +125,7 @@ fn act_on_ids(
 ) -> Result<(), Failure> {
     let client = common.connect()?;
     let (queue, ids) = locate(&client, pattern, jobs)?;
-    let (failed, others) = split_failed(&client, &queue, ids)?;
+    let (failed, others) = split_failed(&client, verb, &queue, ids)?;
     if verb == Verb::Dismiss
         && let Some(id) = others.first()
     {
@@ -159,6 +159,7 @@ fn act_on_ids(
 /// finished without failing, or whose failure is already resolved.
 fn split_failed(
     client: &Client,
+    verb: Verb,
     queue: &TubeName,
     ids: Vec<String>,
 ) -> Result<(BTreeSet<JobId>, Vec<String>), Failure> {
@@ -187,9 +188,11 @@ fn split_failed(
                     .map_or(json!(exit.outcome), |resolution| json!(resolution)),
             );
             let queue = shell_word(queue.as_str());
-            notice(&format!(
-                "{id} is already {state}; `trellis queues resend {queue} {id}` sends it regardless"
-            ));
+            let advice = match verb {
+                Verb::Dismiss => String::new(),
+                _ => format!("; `trellis queues resend {queue} {id}` sends it regardless"),
+            };
+            notice(&format!("{id} is already {state}{advice}"));
         }
         if exit.failed {
             failed.insert(job);

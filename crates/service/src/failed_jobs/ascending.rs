@@ -34,6 +34,11 @@ impl AscendingIds {
         }
     }
 
+    /// Returns the next IDs, as far as they are known.
+    pub(super) fn upcoming(&self) -> impl Iterator<Item = JobId> {
+        self.window.iter().copied()
+    }
+
     /// Returns the next ID, or passes a window that has none. `scan` must visit the IDs of a range
     /// in any order, and may stop when the visitor returns false.
     pub(super) fn step(

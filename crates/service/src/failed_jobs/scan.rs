@@ -23,6 +23,7 @@ use crate::{
     calendar::Calendar,
     history::{
         cache::{FailedJobList, FailureCounts, ListedFailure},
+        exits::{Exits, SCANNED_RECORD_BYTES},
         identity,
         render::{message_view, outcome},
         report::{Amender, amended_exit, checked_exit},
@@ -37,15 +38,10 @@ use crate::{
 const LONG_LIST_JOBS: usize = 1_000;
 const LONG_LIST_AGE_MS: u64 = 30_000;
 
-/// What a scan counts for a record besides its body, so that it ends after 250,000 small ones.
-const SCANNED_RECORD_BYTES: usize = 256;
-
 /// A finished job without its body.
 pub(crate) struct FinishedJob {
     pub(crate) id: JobId,
     pub(crate) at: Timestamp,
-    pub(crate) name: Option<String>,
-    pub(crate) error: String,
     pub(super) key: Option<String>,
     /// Only a failed job has this.
     pub(super) framework_id: Option<String>,
@@ -229,6 +225,8 @@ impl QueueHistory<'_> {
         let limit = conditions.limit.unwrap_or(PAGE_JOBS_MAX);
         let mut jobs = Vec::new();
         let mut after = cursor.after;
+        let mut exits = Exits::new(self.reader, &self.segments);
+        let mut prefetched = JobId(0);
         loop {
             let step = candidates.step(scan)?;
             let is_full = jobs.len() >= limit || bytes.get() >= READ_BYTES_MAX;
@@ -237,7 +235,14 @@ impl QueueHistory<'_> {
                 // A page ends only after some progress.
                 Step::Found(_) if is_full && after > cursor.after => break,
                 Step::Found(id) => {
-                    if let Some(stored) = self.unresolved_exit(id)? {
+                    if id > prefetched {
+                        let ids = Vec::from_iter(
+                            [id].into_iter().chain(candidates.upcoming()).take(limit),
+                        );
+                        prefetched = ids.last().copied().unwrap_or(id);
+                        exits.prefetch(ids)?;
+                    }
+                    if let Some((stored, None)) = exits.take(id)? {
                         bytes.update(|bytes| bytes + stored.kept_bytes());
                         if cursor.began_at.0 == 0 || stored.record.at <= cursor.began_at {
                             jobs.extend(self.select(stored, conditions));
@@ -279,23 +284,7 @@ impl QueueHistory<'_> {
             }
         }
         let mut jobs = Vec::new();
-        let is_complete = self.visit_counted(
-            Timestamp(0),
-            &mut |FinishedJob {
-                      id,
-                      at,
-                      name,
-                      error,
-                      ..
-                  }| {
-                jobs.push(ListedFailure {
-                    id,
-                    at,
-                    name,
-                    error,
-                });
-            },
-        )?;
+        let is_complete = self.visit_counted(Timestamp(0), &mut |job| jobs.push(job))?;
         *list = FailedJobList {
             jobs,
             is_complete,
@@ -309,7 +298,7 @@ impl QueueHistory<'_> {
     pub(crate) fn visit_counted(
         &self,
         since: Timestamp,
-        visit: &mut dyn FnMut(FinishedJob),
+        visit: &mut dyn FnMut(ListedFailure),
     ) -> io::Result<bool> {
         let mut bytes = 0;
         let mut amender = Amender::new(self.reader, &self.segments);
@@ -322,9 +311,15 @@ impl QueueHistory<'_> {
             self.scan_unresolved(number, &mut |mut stored| {
                 let cost = SEEK_COST_BYTES + stored.kept_bytes();
                 if amender.amend(&mut stored)?.is_none()
-                    && let Some(job) = self.select(stored, &Conditions::default())
+                    && let Some(exit) = &stored.record.exit
+                    && stored.record.is_failed_job()
                 {
-                    visit(job);
+                    visit(ListedFailure {
+                        id: stored.record.job,
+                        at: stored.record.at,
+                        name: identity::name(&stored),
+                        error: exit.error.clone(),
+                    });
                     bytes += cost;
                     left -= 1;
                 }
@@ -367,22 +362,16 @@ impl QueueHistory<'_> {
         result.map(drop)
     }
 
-    /// Returns the job with this ID if it matches.
+    /// Returns the job with this ID if it matches, and has not been resolved.
     pub(super) fn find(
         &self,
         id: JobId,
         conditions: &Conditions,
     ) -> io::Result<Option<FinishedJob>> {
-        Ok(self
-            .unresolved_exit(id)?
-            .and_then(|stored| self.select(stored, conditions)))
-    }
-
-    /// Returns the history record that was written when the job left its queue. Returns `None` if
-    /// there is none, or if the job was already retried, dismissed or superseded.
-    fn unresolved_exit(&self, id: JobId) -> io::Result<Option<StoredRecord>> {
-        let found = amended_exit(self.reader, &self.segments, id)?;
-        Ok(found.and_then(|(stored, resolution)| resolution.is_none().then_some(stored)))
+        Ok(match amended_exit(self.reader, &self.segments, id)? {
+            Some((stored, None)) => self.select(stored, conditions),
+            _ => None,
+        })
     }
 
     /// Visits the IDs of the records in a history segment that may describe the exit of a matching
@@ -447,8 +436,6 @@ impl QueueHistory<'_> {
         matches.then(|| FinishedJob {
             id: record.job,
             at: record.at,
-            name: identity::name(&stored),
-            error: exit.error.clone(),
             key: exit.key.clone(),
             framework_id: match conditions.outcome {
                 None => identity::framework_id(&stored),

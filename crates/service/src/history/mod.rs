@@ -3,6 +3,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod copy;
+pub(crate) mod exits;
 pub(crate) mod identity;
 pub(crate) mod job_index;
 pub(crate) mod names;

@@ -19,8 +19,9 @@ use trellis_queue::managed::{
 use trellis_types::{JobId, Timestamp, TubeName};
 
 use super::{
+    exits::{Exit, Exits},
     render::coverage,
-    report::{amended_exit, checked_exit},
+    report::checked_exit,
     timeline::{never_assigned, was_assigned},
 };
 use crate::{calendar::Calendar, context::Context, local::StateView, messages::send::check_labels};
@@ -93,8 +94,10 @@ pub(super) async fn prepare_copies(
         };
         let mut all = Vec::new();
         let mut bytes = 0;
+        let mut exits = Exits::new(reader, &history.segments);
+        exits.prefetch(lookups.iter().map(|lookup| lookup.original.job))?;
         for lookup in lookups {
-            let exit = amended_exit(reader, &history.segments, lookup.original.job)?;
+            let exit = exits.take(lookup.original.job)?;
             bytes += exit.as_ref().map_or(0, |(stored, _)| stored.kept_bytes());
             all.push((lookup, exit));
             if bytes >= READ_BYTES_MAX {
@@ -121,7 +124,7 @@ fn prepare_copy(
     queue: &TubeName,
     history: &History,
     lookup: &Lookup,
-    exit: Option<(StoredRecord, Option<FailureResolution>)>,
+    exit: Exit,
 ) -> Result<Message, Problem> {
     let id = message_id(lookup.original.job);
     if !lookup.was_assigned {

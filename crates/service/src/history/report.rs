@@ -273,14 +273,14 @@ pub(super) fn amend(record: &mut HistoryRecord, report: &Attempt) {
 
 /// What the later records of a job add to an earlier one.
 #[derive(Default)]
-struct Amendments {
+pub(super) struct Amendments {
     report: Option<Attempt>,
     resolution: Option<FailureResolution>,
 }
 
 impl Amendments {
     /// Records must be added newest first.
-    fn add(&mut self, later: &HistoryRecord) {
+    pub(super) fn add(&mut self, later: &HistoryRecord) {
         if self.report.is_none() {
             self.report = report_in(later).cloned();
         }
@@ -288,7 +288,7 @@ impl Amendments {
     }
 
     /// Returns how the job's failure was resolved, if it was.
-    fn apply_to(self, record: &mut HistoryRecord) -> Option<FailureResolution> {
+    pub(super) fn apply_to(self, record: &mut HistoryRecord) -> Option<FailureResolution> {
         let resolution = self.resolution.or(record.resolution());
         self.report.inspect(|report| amend(record, report));
         resolution
