@@ -130,6 +130,7 @@ final class FakeServer
             'reserve-job' => "RESERVED $argument 2\r\n{}",
             'touch' => 'TOUCHED',
             'delete' => 'DELETED',
+            'stats' => 'UNKNOWN_COMMAND',
         };
     }
 

@@ -58,7 +58,11 @@ function Managed({ name, version, settings }) {
       // While the warning is shown, only its button can submit.
       if (!loss) {
         const discarded = json.retention_s ? await retentionWarning(name, json.retention_s) : '';
-        const warnings = [discarded, await historyWarning(name, before, values), droppingWarning(before, values)].filter(Boolean);
+        const warnings = [
+          discarded,
+          await historyWarning(name, before, values),
+          droppingWarning(before, values),
+        ].filter(Boolean);
         setLoss(warnings.join(' '));
         if (warnings.length > 0) return undefined;
       }
