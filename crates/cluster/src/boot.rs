@@ -122,7 +122,9 @@ pub async fn create_context(
         bound_or_invited: Notify::new(),
         invited_via: Mutex::new(Vec::new()),
         listening_since: OnceLock::new(),
-        survivors: Mutex::default(),
+        calls_from_elsewhere: Mutex::default(),
+        waiting_nodes: Mutex::default(),
+        rejoin: settings.rejoin,
         numbered_peers: settings.numbered_peers(),
         stage: watch::Sender::new(Stage::Bootstrapping("starting".to_owned())),
         draining: watch::Sender::new(false),
@@ -166,10 +168,8 @@ pub fn start_tasks(
             error!(%error, "the peer listener has failed");
         }
     });
-    if context.admission.is_enforced {
-        tokio::spawn(search_for_peers(context.clone()));
-        tokio::spawn(save_changes(context.clone()));
-    }
+    tokio::spawn(search_for_peers(context.clone()));
+    tokio::spawn(save_changes(context.clone()));
     tokio::spawn(run_maintenance(context.clone(), consensus.clone()));
     tokio::spawn(greet_missing_members(context.clone()));
     tokio::spawn(check_advertised_port(context.clone()));

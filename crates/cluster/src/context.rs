@@ -40,7 +40,7 @@ use crate::{
         delay::LogHistory,
         verdicts::{Verdict, Verdicts},
     },
-    startup::{duplicate_tracker::DuplicateTracker, survivors::Survivors},
+    startup::{calls::RecentCalls, duplicate_tracker::DuplicateTracker},
     timeouts::{LEADER_CONTACT_AGE_MAX, LEADER_SILENCE_THRESHOLD, QUORUM_ACK_AGE_MAX},
     upgrade::tracker::UpgradeTracker,
 };
@@ -111,7 +111,12 @@ pub struct ClusterContext {
     pub(crate) invited_via: Mutex<Vec<String>>,
     /// When this node began to listen for an existing cluster.
     pub(crate) listening_since: OnceLock<Instant>,
-    pub(crate) survivors: Mutex<Survivors>,
+    /// The nodes of other clusters that call for this one.
+    pub(crate) calls_from_elsewhere: Mutex<RecentCalls>,
+    /// The empty nodes that wait to join this restored or recovered cluster.
+    pub(crate) waiting_nodes: Mutex<RecentCalls>,
+    /// See [`MemberSettings::rejoin`](crate::MemberSettings::rejoin).
+    pub(crate) rejoin: bool,
     /// See [`MemberSettings::numbered_peers`](crate::MemberSettings::numbered_peers).
     pub(crate) numbered_peers: Vec<String>,
     pub(crate) stage: watch::Sender<Stage>,

@@ -15,8 +15,6 @@ pub(crate) struct FaultState {
     /// Set while this node's state differs from another's and no majority shows which is correct.
     /// Holds the start time and a message.
     pub(crate) unresolved_divergence: Mutex<Option<(Instant, String)>>,
-    /// The operator's message for `Fault::ExpectedElsewhere`.
-    pub(crate) expected_elsewhere: OnceLock<String>,
     /// What keeps the feature level from rising, if `Fault::BelowServingLevel` lasts.
     pub(crate) level_obstacles: Mutex<Option<String>>,
     /// See `Fault::LowOnDisk`.

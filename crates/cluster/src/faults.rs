@@ -11,7 +11,9 @@ use trellis_consensus::{blocking, time};
 use trellis_queue::SERVING_LEVEL;
 use trellis_types::manual_link;
 
-use crate::{ClusterContext, election::campaign::Fitness, membership::plan::Successor};
+use crate::{
+    ClusterContext, election::campaign::Fitness, membership::plan::Successor, startup::missing,
+};
 
 /// How long a follower keeps serving clients during an unresolved divergence. The next reports
 /// usually resolve it.
@@ -169,7 +171,7 @@ impl Fault {
         let faults = &context.faults;
         match self {
             Self::Quarantined => faults.quarantine_reason.get().is_some(),
-            Self::ExpectedElsewhere => faults.expected_elsewhere.get().is_some(),
+            Self::ExpectedElsewhere => missing::client_refusal(context).is_some(),
             Self::Diverged => {
                 let divergence = faults.unresolved_divergence.lock().clone();
                 divergence.is_some_and(|(since, _)| time::since(since) >= DIVERGENCE_GRACE)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::{StreamExt, stream::BoxStream};
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
-use tracing::{info, warn};
+use tracing::warn;
 use trellis_consensus::{Consensus, Member, time};
 use trellis_queue::FEATURE_LEVEL;
 use trellis_rpc::{BootId, Caller, pb};
@@ -21,7 +21,7 @@ use crate::{
     election::poll::answer_poll,
     health::reports,
     maintenance::rebuild_source,
-    membership::admin,
+    membership::{addresses, admin},
     peer_client::{ForwardError, forward_to_leader},
     startup::{duplicate, hello::DurableProgress, missing},
 };
@@ -56,12 +56,12 @@ impl MembershipService {
         let sender = Caller::from_metadata(request.metadata());
         let is_admitted = context.admission.admits(&sender);
         let mut request = request.into_inner();
+        missing::on_hello(context, &request);
         if request.is_sibling_probe {
             siblings::on_hello(context, &request);
             // The caller does not ask to participate, so it gets the reply to an anonymous hello.
             request = pb::HelloRequest::default();
         }
-        missing::note_survivor(context, &request);
         let caller = NodeId(request.from);
         let ours = context.cluster();
         let theirs = request
@@ -77,16 +77,11 @@ impl MembershipService {
             duplicate::on_hello_from_duplicate(context, &request).await;
         }
         let ancestors = context.ancestors();
-        if !is_same_cluster && let Some(theirs) = theirs {
-            if ancestors.contains(&theirs) {
-                replacement::on_hello_from_old_cluster(context, theirs, &request);
-            } else if let Some(member) = missing::displaced_member(context, &request) {
-                // A sibling must not make this node refuse the clients that it already serves.
-                let is_sibling = siblings::on_hello(context, &request);
-                if !is_sibling {
-                    missing::on_hello_for_member(context, theirs, &member, &request.address);
-                }
-            }
+        if let Some(old) = theirs.filter(|theirs| ancestors.contains(theirs)) {
+            replacement::on_hello_from_old_cluster(context, old, &request);
+        }
+        if is_same_cluster && request.membership_index.is_none() {
+            replacement::note_waiting_node(context, &request.name, &request.address);
         }
         if !is_same_cluster && ours.is_some() {
             let (ours, theirs) = (format_cluster_id(ours), format_cluster_id(theirs));
@@ -101,12 +96,8 @@ impl MembershipService {
         if is_admitted && theirs.is_some() && theirs == ours && caller != context.id() {
             let boot_id = BootId(request.boot_id);
             duplicate = duplicate::find_duplicate(context, caller, boot_id, &request.address).await;
-            if duplicate.is_none()
-                && let Some(consensus) = context.consensus.get()
-                && consensus.on_address_announced(caller, &request.address)
-            {
-                let (name, address) = (request.name, request.address);
-                info!(node = %caller, name, address, "a member reported a new address");
+            if duplicate.is_none() {
+                addresses::on_announced(context, caller, &request.address);
             }
         }
         let last_log = context.consensus.get().and_then(Consensus::last_log);
@@ -131,7 +122,9 @@ impl MembershipService {
             boot_id: context.peer_identity().boot_ids().own().0,
             serving_ms: time::millis(context.serving_time()),
             duplicate,
-            awaited_members: replacement::awaited_members(context),
+            awaited_members: (replacement::awaited_members(context).into_iter())
+                .map(|seed| seed.name.clone())
+                .collect(),
             ancestors: ancestors
                 .into_iter()
                 .map(convert::encode_cluster_id)
@@ -145,6 +138,7 @@ impl MembershipService {
             fingerprint: context.admission.fingerprint.to_bytes(),
             known_peers: context.admission.peers_to_share(&membership),
             address: context.address.clone(),
+            caller_refused: !is_admitted,
         }))
     }
 
@@ -308,6 +302,7 @@ impl MembershipService {
             .into_inner()
             .report
             .ok_or_else(|| Status::invalid_argument("the report is empty"))?;
+        addresses::on_announced(&self.context, NodeId(report.node), &report.address);
         reports::on_report(&self.context, report).map(Response::new)
     }
 

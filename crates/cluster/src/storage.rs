@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use futures::future::BoxFuture;
-use trellis_consensus::Membership;
+use trellis_consensus::{Member, Membership};
 use trellis_rpc::{ClusterId, KnownPeer, NodeSecret, pb::ClockCheckpoint};
 use trellis_types::{Epoch, NodeId};
 
@@ -40,6 +40,8 @@ pub struct IdentityRecord {
     /// Whether this node started a restored or recovered cluster alone, and still waits for the
     /// other initial members to join.
     pub awaits_initial_members: bool,
+    /// The other members of the cluster from which this node was recovered, while it waits.
+    pub former_members: Vec<Member>,
     /// The cluster that this one replaced, if it was created by a restore or recovery.
     pub replaced_cluster: Option<ClusterId>,
     /// Whether the node has recorded a run in which its configuration listed no other node.
@@ -63,7 +65,7 @@ pub enum IdentityChange {
     Name(String),
     /// Sets or clears the former address.
     FormerAddress(Option<String>),
-    /// Clears [`IdentityRecord::awaits_initial_members`].
+    /// Clears [`IdentityRecord::awaits_initial_members`] and [`IdentityRecord::former_members`].
     InitialMembersJoined,
     /// Sets [`IdentityRecord::has_run_without_peers`].
     RanWithoutPeers,

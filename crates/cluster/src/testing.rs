@@ -33,10 +33,11 @@ impl MemoryIdentity {
     }
 
     /// Creates the identity of a restored cluster's first node, which awaits the other initial
-    /// members.
-    pub fn restored(node: NodeId) -> Self {
+    /// members. Only a recovery knows the `former_members`.
+    pub fn restored(node: NodeId, former_members: Vec<trellis_consensus::Member>) -> Self {
         let identity = Self::new(node);
         identity.record.lock().awaits_initial_members = true;
+        identity.record.lock().former_members = former_members;
         identity
     }
 
@@ -78,7 +79,10 @@ impl Identity for MemoryIdentity {
             IdentityChange::Unbind => record.cluster = None,
             IdentityChange::Name(name) => record.name = name,
             IdentityChange::FormerAddress(address) => record.former_address = address,
-            IdentityChange::InitialMembersJoined => record.awaits_initial_members = false,
+            IdentityChange::InitialMembersJoined => {
+                record.awaits_initial_members = false;
+                record.former_members.clear();
+            }
             IdentityChange::RanWithoutPeers => record.has_run_without_peers = true,
             IdentityChange::Admission(secret, known_peers) => {
                 record.secret = Some(secret);

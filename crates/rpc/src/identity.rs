@@ -9,6 +9,7 @@
 
 use std::{
     fmt,
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -25,7 +26,7 @@ use tonic::{
 use tower::{Layer, Service, ServiceExt as _};
 use trellis_types::{GroupId, NodeId};
 
-use crate::{BootId, Fingerprint, NodeSecret, PeerBootIds, boot_id::BootIdError};
+use crate::{BootId, Fingerprint, NodeSecret, PeerBootIds, boot_id::BootIdError, network::Source};
 
 // The gRPC metadata keys. They are part of the wire format.
 const CLUSTER_KEY: &str = "trellis-cluster";
@@ -193,6 +194,8 @@ pub struct Caller {
     pub cluster: Option<ClusterId>,
     /// The fingerprint of the secret that the request carries.
     pub fingerprint: Option<Fingerprint>,
+    /// Where its connection comes from. It serves only for the log of refusals.
+    pub source: Option<IpAddr>,
 }
 
 impl Caller {
@@ -208,6 +211,7 @@ impl Caller {
             node: header(FROM_KEY).and_then(parse_node_id).unwrap_or_default(),
             cluster: cluster.filter(|cluster| *cluster != ClusterId::NONE),
             fingerprint: secret.as_ref().map(NodeSecret::fingerprint),
+            source: None,
         }
     }
 }
@@ -343,17 +347,18 @@ impl IdentityGuard {
     }
 
     /// Returns the wait for the caller's admission, or `None` if the request needs none.
-    fn pending_admission(
+    fn pending_admission<B>(
         &self,
-        path: &str,
-        headers: &http::HeaderMap,
+        request: &http::Request<B>,
     ) -> Option<BoxFuture<'static, Result<(), Status>>> {
         let admission = self.admission.as_ref()?;
-        let caller = Caller::from_headers(headers);
-        if self.open_paths.contains(&path) || admission.is_admitted(&caller) {
+        let caller = Caller::from_headers(request.headers());
+        if self.open_paths.contains(&request.uri().path()) || admission.is_admitted(&caller) {
             return None;
         }
-        Some(admission.wait_for(caller))
+        let source = request.extensions().get::<Source>();
+        let source = source.and_then(|source| source.0);
+        Some(admission.wait_for(Caller { source, ..caller }))
     }
 
     fn check_ids(&self, path: &str, headers: &http::HeaderMap) -> Result<(), Status> {
@@ -497,7 +502,7 @@ where
         let headers = request.headers();
         let mut checked = self.guard.check_ids(path, headers);
         if checked.is_ok() {
-            if let Some(admission) = self.guard.pending_admission(path, headers) {
+            if let Some(admission) = self.guard.pending_admission(&request) {
                 return Either::Right(Box::pin(self.clone().call_after(admission, request)));
             }
             checked = self.guard.check_boot_ids(path, headers);

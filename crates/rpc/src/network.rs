@@ -3,21 +3,21 @@
 use std::{
     collections::BTreeMap,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     pin::Pin,
     task::{Context, Poll},
     time::Duration,
 };
 
 use futures::{
-    FutureExt, StreamExt, TryFutureExt,
+    FutureExt, StreamExt, TryFutureExt, TryStreamExt,
     future::{BoxFuture, select_ok},
     stream::BoxStream,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tonic::transport::server::{Connected, TcpIncoming};
 use trellis_limits::ClientLog;
@@ -28,6 +28,12 @@ use crate::dns::DnsCache;
 
 /// The timeout for establishing a TCP connection, not including name resolution.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The longest random delay before the attempt at one of several addresses.
+const CONNECT_JITTER: Duration = Duration::from_millis(10);
+
+/// How long a connection to this machine waits for one to another address of the same name.
+const OTHER_MACHINE_WAIT: Duration = Duration::from_millis(100);
 
 /// A stream of accepted connections.
 pub type Incoming = BoxStream<'static, io::Result<PeerStream>>;
@@ -139,7 +145,11 @@ impl Network for TcpNetwork {
         let this = self.clone();
         async move {
             let incoming = this.listen_tcp(address).await?;
-            Ok(incoming.map(|stream| stream.map(PeerStream::new)).boxed())
+            let accept = |stream: TcpStream| {
+                let source = stream.peer_addr().ok();
+                PeerStream::new(stream).coming_from(source.map(|source| source.ip()))
+            };
+            Ok(incoming.map_ok(accept).boxed())
         }
         .boxed()
     }
@@ -158,21 +168,43 @@ fn is_allowed(allow: &AllowList, stream: &TcpStream, refusal_log: &ClientLog) ->
 
 /// Tries all addresses at once and returns the first connection. An unresponsive address, which is
 /// common with IPv6, then cannot use up the timeout of the others.
+///
+/// A name may resolve to all nodes of a cluster. This machine therefore comes last, and the nearest
+/// of the others, which may be empty too, does not always win.
 async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let attempts = addresses
-        .into_iter()
-        .map(|address| TcpStream::connect(address).boxed());
-    let (stream, _) = select_ok(attempts).await?;
+    let has_choice = addresses.len() > 1;
+    let attempt = async |address| {
+        if has_choice {
+            sleep(CONNECT_JITTER.mul_f64(rand::random())).await;
+        }
+        TcpStream::connect(address).await
+    };
+    let (mut stream, others) =
+        select_ok(addresses.into_iter().map(|to| attempt(to).boxed())).await?;
+    if stream.local_addr()?.ip() == stream.peer_addr()?.ip()
+        && !others.is_empty()
+        && let Ok(Ok((other, _))) = timeout(OTHER_MACHINE_WAIT, select_ok(others)).await
+    {
+        stream = other;
+    }
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
 /// A connection between two nodes, over any transport.
-pub struct PeerStream(Pin<Box<dyn Duplex>>);
+pub struct PeerStream(Pin<Box<dyn Duplex>>, Source);
+
+/// The remote address of an accepted connection, if the transport has one.
+#[derive(Clone, Copy, Debug)]
+pub struct Source(pub(crate) Option<IpAddr>);
 
 impl PeerStream {
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
-        Self(Box::pin(stream))
+        Self(Box::pin(stream), Source(None))
+    }
+
+    pub(crate) fn coming_from(self, source: Option<IpAddr>) -> Self {
+        Self(self.0, Source(source))
     }
 }
 
@@ -216,9 +248,27 @@ impl AsyncWrite for PeerStream {
     }
 }
 
-/// Services need no information about the connection, because each request identifies its sender.
 impl Connected for PeerStream {
-    type ConnectInfo = ();
+    type ConnectInfo = Source;
 
-    fn connect_info(&self) {}
+    fn connect_info(&self) -> Source {
+        self.1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A connection to 127.0.0.2 comes from 127.0.0.1, so it seems to lead to another machine.
+    #[tokio::test]
+    async fn a_name_leads_to_this_machine_only_if_no_other_answers() {
+        let own = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let other = TcpListener::bind("127.0.0.2:0").await.unwrap();
+        let addresses = [&own, &other].map(|listener| listener.local_addr().unwrap());
+        let connect = async || connect_to_any(addresses.into()).await?.peer_addr();
+        assert_eq!(connect().await.unwrap(), addresses[1]);
+        drop(other);
+        assert_eq!(connect().await.unwrap(), addresses[0]);
+    }
 }

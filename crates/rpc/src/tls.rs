@@ -143,10 +143,11 @@ impl Network for TlsNetwork {
                     };
                     let (this, sender) = (this.clone(), sender.clone());
                     tokio::spawn(async move {
+                        let source = stream.peer_addr().ok().map(|source| source.ip());
                         let stream = timeout(HANDSHAKE_TIMEOUT, this.accept(stream)).await;
                         if let Ok(Some(stream)) = stream {
                             // The listener may have been dropped during the handshake.
-                            let _ = sender.send(Ok(stream)).await;
+                            let _ = sender.send(Ok(stream.coming_from(source))).await;
                         }
                         drop(permit);
                     });

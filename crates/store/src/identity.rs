@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prost::Message;
+use trellis_consensus::Member;
 use trellis_rpc::{ClusterId, KnownPeer, NodeSecret, pb};
 use trellis_types::{Epoch, NodeId};
 
@@ -36,6 +37,8 @@ pub struct StoredIdentity {
     /// Set after a restore or a recovery, while the cluster automatically admits its missing
     /// initial members.
     pub admits_initial_members: bool,
+    /// The other members of the cluster that a recovery has replaced, until that flag is cleared.
+    pub former_members: Vec<Member>,
     /// The cluster that this node's cluster has replaced through a restore or a recovery.
     pub replaced_cluster: Option<ClusterId>,
     /// Values that identify the directory in which the node last ran. See [`Self::has_run_in`].
@@ -90,6 +93,8 @@ struct IdentityRecord {
     secret: Vec<u8>,
     #[prost(message, repeated, tag = "14")]
     known_peers: Vec<pb::KnownPeer>,
+    #[prost(message, repeated, tag = "15")]
+    former_members: Vec<pb::Member>,
 }
 
 const VALUE_NAME: &str = "identity";
@@ -138,6 +143,7 @@ impl IdentityStore {
                     bootstrapped: false,
                     former_address: None,
                     admits_initial_members: false,
+                    former_members: Vec::new(),
                     replaced_cluster: None,
                     last_location: Vec::new(),
                     unbound_from: None,
@@ -238,6 +244,7 @@ impl IdentityStore {
             identity.unbound_from = identity.original_cluster();
             identity.cluster = Some(cluster);
             identity.former_address = None;
+            identity.former_members.clear();
         })?;
         Ok(())
     }
@@ -260,8 +267,11 @@ impl IdentityStore {
 
     /// Records that all initial members have joined the restored or recovered cluster.
     pub fn stop_admitting_members(&self) -> io::Result<()> {
-        self.update(|identity| identity.admits_initial_members = false)
-            .map(drop)
+        self.update(|identity| {
+            identity.admits_initial_members = false;
+            identity.former_members.clear();
+        })
+        .map(drop)
     }
 
     /// Sets [`StoredIdentity::has_run_without_peers`].
@@ -331,6 +341,7 @@ fn encode(identity: &StoredIdentity) -> Vec<u8> {
         bootstrapped: identity.bootstrapped,
         former_address: identity.former_address.clone(),
         admits_initial_members: identity.admits_initial_members,
+        former_members: identity.former_members.iter().map(Into::into).collect(),
         replaced_cluster: bytes(identity.replaced_cluster),
         maintains_clock_file: true,
         last_location: identity.last_location.clone(),
@@ -365,6 +376,7 @@ fn decode(raw: &[u8]) -> io::Result<StoredIdentity> {
         bootstrapped: record.bootstrapped,
         former_address: record.former_address,
         admits_initial_members: record.admits_initial_members,
+        former_members: record.former_members.into_iter().map(Into::into).collect(),
         replaced_cluster: cluster(&record.replaced_cluster)?,
         last_location: record.last_location,
         unbound_from: cluster(&record.unbound_from)?,

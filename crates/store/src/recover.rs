@@ -211,10 +211,15 @@ impl OfflineReplica {
                 .collect(),
         };
         let cluster = ClusterId(rand::random_range(1..=u128::MAX));
+        // A recovered node may be recovered again before the others have returned.
+        let others = self.loaded.membership.members.values();
+        let mut former_members = self.identity.former_members.clone();
+        former_members.extend(others.filter(|member| member.id != node_id).cloned());
         let identity = StoredIdentity {
             cluster: Some(cluster),
             replaced_cluster: self.identity.cluster,
             admits_initial_members: true,
+            former_members,
             unbound_from: None,
             has_run_without_peers: false,
             ..self.identity.clone()

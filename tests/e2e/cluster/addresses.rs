@@ -88,3 +88,24 @@ fn nodes_that_all_moved_find_each_other_through_their_configuration() {
     );
     nodes.put_and_reserve(0, 2, "from the new place");
 }
+
+#[test]
+fn a_member_does_not_get_the_address_in_a_copied_configuration() {
+    let mut nodes = Nodes::start(3);
+    let [other, own] = [1, 2].map(|node| nodes.launch(node).peers.to_string());
+    nodes.kill(2);
+    nodes
+        .launch(2)
+        .flags
+        .push(format!("--peer-address={other}"));
+    nodes.start_node(2);
+    nodes.wait_until_ready();
+    // A leader records its own address without a report.
+    nodes.admin(0, &["member", "transfer-leader", "trellis-2"]);
+    nodes.put_and_reserve(2, 0, "from the old place");
+    assert_eq!(nodes.leader(), 2);
+    let status = nodes.status(0);
+    let mut members = status["members"].as_array().into_iter().flatten();
+    let member = members.find(|member| member["name"] == "trellis-2");
+    assert_eq!(member.expect("a member")["address"], own);
+}

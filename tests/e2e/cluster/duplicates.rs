@@ -171,7 +171,7 @@ fn a_first_node_that_lost_its_disk_does_not_serve_an_empty_cluster() {
     nodes.kill(0);
     fs::remove_dir_all(nodes.data_dir(0)).expect("the directory is removed");
     nodes.start_node(0);
-    let reason = wait_until_blocked_on(&nodes, 0, cluster);
+    let reason = wait_until_blocked_on(&nodes, 0, "join = [");
     assert!(
         Client::connect(nodes.address(0)).is_err(),
         "the client port must be closed"

@@ -81,6 +81,7 @@ fn log_refusal(context: &ClusterContext, caller: &Caller) {
         *logged_at = Some(time::now());
         warn!(
             node = %caller.node,
+            from = caller.source.map(display),
             "refusing calls from a node that is not admitted ({})",
             manual_link("docs/operations/troubleshooting.md#a-node-is-not-admitted")
         );

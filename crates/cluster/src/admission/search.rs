@@ -20,7 +20,9 @@ use super::{
 };
 use crate::{
     AdminError, ClusterContext,
+    bootstrap::replacement::awaited_members,
     convert::decode_cluster_id,
+    membership::addresses,
     peer_client::{self, CallError},
 };
 
@@ -155,18 +157,16 @@ pub(crate) async fn trust(context: &ClusterContext, address: &str) -> Result<Str
         )));
     }
     let admission = &context.admission;
-    if !admission.is_enforced {
-        return Ok(format!(
-            "nothing to do: {own_name} admits every node that can connect, because of its peer_allow, peer_tls or \
-             peer_listen"
-        ));
-    }
-    let name = reply.name.clone();
+    let (name, advertised) = (reply.name.clone(), reply.address.clone());
     let reply = decode(reply).ok_or_else(|| {
         AdminError::permanent(format!(
             "{name} at {address} has no secret, because its release is too old; upgrade it first"
         ))
     })?;
+    // If this node and that member have both moved, neither knows where to call the other.
+    if reply.cluster == context.cluster() {
+        addresses::adopt(context, reply.node, &advertised);
+    }
     let view = local_view(context);
     *admission.named_at.lock() = time::now();
     admission.update(|table| {
@@ -219,22 +219,38 @@ fn decode(reply: pb::HelloReply) -> Option<Reply> {
 
 fn local_view(context: &ClusterContext) -> LocalView {
     let consensus = context.consensus.get();
-    let mut configured = context.bootstrap.addresses();
-    configured.extend(context.numbered_peers.iter().cloned());
+    let members = addresses::current_members(context);
+    let retired = context.applied_info.retired();
+    let mut configured = context.numbered_peers.clone();
+    let mut fallback = Vec::new();
     if !context.has_log() {
         configured.extend(context.invited_via.lock().iter().cloned());
     }
-    let members = context.membership().members.into_values().map(|member| {
-        let announced = consensus.and_then(|consensus| consensus.address_of(member.id));
-        (member.id, announced.unwrap_or(member.address))
-    });
+    if context.rejoin || !members.contains_key(&context.id()) {
+        configured.extend(context.bootstrap.addresses());
+    } else {
+        // Any other address may be that of a member which has left it.
+        let awaited = awaited_members(context);
+        let seeds = context.bootstrap.initial_members.iter().filter(|seed| {
+            let is_member = members.values().any(|member| member.name == seed.name);
+            !is_member && (retired.is_empty() || awaited.contains(seed))
+        });
+        configured.extend(seeds.map(|seed| seed.address.clone()));
+        if context.active_leader().is_none() {
+            fallback = context.bootstrap.addresses();
+        }
+    }
     LocalView {
         node: context.id(),
         cluster: context.cluster(),
         configured,
-        members: members.collect(),
+        fallback,
+        members: (members
+            .into_values()
+            .map(|member| (member.id, member.address)))
+        .collect(),
         shards: consensus.and_then(|consensus| consensus.with_complete_machine(other_shards)),
-        retired: context.applied_info.retired(),
+        retired,
     }
 }
 

@@ -22,8 +22,8 @@ use crate::storage::IdentityRecord;
 /// This node's secret, and the nodes that it admits.
 pub(crate) struct AdmissionState {
     /// False if only this machine, or machines that the operator has chosen, can connect. The node
-    /// then admits everyone, and keeps no table.
-    pub(crate) is_enforced: bool,
+    /// then admits everyone. It still keeps the table, for a restart with other settings.
+    is_enforced: bool,
     pub(crate) secret: NodeSecret,
     pub(crate) fingerprint: Fingerprint,
     /// The admitted nodes: a copy of those in `table`, for which callers can wait.

@@ -14,19 +14,17 @@ pub async fn load_admission(
     context: &ClusterContext,
     membership: &Membership,
 ) -> Result<(), BootError> {
-    if context.admission.is_enforced {
-        let stored = context.identity.get();
-        let mut peers = match stored.secret {
-            Some(_) => stored.known_peers,
-            None => members_without_fingerprints(membership),
-        };
-        peers.retain(|peer| {
-            let is_member = membership.members.contains_key(&peer.node);
-            peer.node != context.id() && (is_member || peer.fingerprint.is_some())
-        });
-        let peers = peers.into_iter().map(|peer| (peer.node, peer)).collect();
-        context.admission.update(|table| table.peers = peers);
-    }
+    let stored = context.identity.get();
+    let mut peers = match stored.secret {
+        Some(_) => stored.known_peers,
+        None => members_without_fingerprints(membership),
+    };
+    peers.retain(|peer| {
+        let is_member = membership.members.contains_key(&peer.node);
+        peer.node != context.id() && (is_member || peer.fingerprint.is_some())
+    });
+    let peers = peers.into_iter().map(|peer| (peer.node, peer)).collect();
+    context.admission.update(|table| table.peers = peers);
     save(context).await.map_err(BootError::Identity)
 }
 

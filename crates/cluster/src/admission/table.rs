@@ -10,8 +10,10 @@ use trellis_types::NodeId;
 pub(super) struct LocalView {
     pub node: NodeId,
     pub cluster: Option<ClusterId>,
-    /// The addresses from the configuration and from an invitation.
+    /// The addresses from the configuration and from an invitation that admit any node.
     pub configured: Vec<String>,
+    /// The addresses at which this node looks for members while it has no leader.
+    pub fallback: Vec<String>,
     /// The current address of each member, including this node. Empty if it has no log.
     pub members: BTreeMap<NodeId, String>,
     /// The addresses of each other shard. `None` while a snapshot is being installed.
@@ -59,7 +61,7 @@ impl PeerTable {
     /// would keep each other expected.
     pub(super) fn expected(&self, view: &LocalView) -> BTreeSet<String> {
         let mut listed: BTreeSet<String> = view.configured.iter().cloned().collect();
-        listed.extend(view.members.values().cloned());
+        listed.extend(view.fallback.iter().chain(view.members.values()).cloned());
         listed.extend(view.shard_addresses(None).into_iter().cloned());
         listed.extend(self.named(view).into_values());
         let mut expected = listed.clone();
@@ -90,6 +92,14 @@ impl PeerTable {
 
     /// Records the reply from an expected address.
     pub(super) fn record(&mut self, address: &str, reply: &Reply, view: &LocalView) {
+        // Otherwise an empty node at a former member's address could join after any election.
+        let mut open = view.configured.iter().chain(view.members.values());
+        if reply.members.is_empty()
+            && view.fallback.iter().any(|other| other == address)
+            && !open.any(|other| other == address)
+        {
+            return;
+        }
         self.replies.insert(address.to_owned(), reply.clone());
         if self.related_replies(view).contains_key(address) {
             self.admit(address, reply, view);

@@ -8,14 +8,14 @@ use tokio::time::sleep_until;
 use trellis_api::assessment::{Warning, WarningKind};
 use trellis_consensus::{Member, blocking, time};
 use trellis_rpc::pb::{self, self_check};
-use trellis_types::{NodeId, manual_link};
+use trellis_types::NodeId;
 
 use super::state::ConnectionProbe;
 use crate::{
     ClusterContext,
     bootstrap::{
         alone,
-        replacement::{awaited_members, fork_cause, fork_next_step},
+        replacement::{self, fork_cause, fork_next_step},
     },
     health::contact::Contacts,
     peer_client,
@@ -87,21 +87,7 @@ pub(super) fn own_warnings(context: &ClusterContext) -> Vec<Warning> {
         ));
     }
     warnings.extend(alone::separate_clusters_warning(context));
-    let awaited = awaited_members(context).join(", ");
-    if awaited.is_empty() {
-        warnings.extend(alone::warning(context));
-    } else {
-        warnings.push(Warning::new(
-            WarningKind::MembersAwaited,
-            format!("this restored or recovered cluster still awaits {awaited}"),
-            format!(
-                "start each with an empty data directory; one that is running but does not join may be serving the \
-                 same jobs, which shows only if its peer TLS settings match; back up any jobs it has, stop it and run \
-                 `trellis rebuild` on its directory; remove from initial_members those that will not return ({})",
-                manual_link("docs/operations/backup.md")
-            ),
-        ));
-    }
+    warnings.extend(replacement::warning(context).or_else(|| alone::warning(context)));
     warnings
 }
 

@@ -18,7 +18,8 @@ use trellis_types::{NodeId, manual_link};
 
 use super::ancestry::Ancestry;
 use crate::{
-    ClusterContext, IdentityChange, convert, peer_client, startup::requests::REQUEST_TIMEOUT,
+    ClusterContext, IdentityChange, convert, peer_client,
+    startup::{missing, requests::REQUEST_TIMEOUT},
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -131,15 +132,16 @@ fn set_verdict(context: &ClusterContext, cause: Option<String>, refuses_puts: bo
     }
 }
 
-/// Returns a warning while a listed node answers for another cluster.
+/// Returns a warning while a listed node answers for another cluster, or another one calls.
 pub(crate) fn separate_clusters_warning(context: &ClusterContext) -> Option<Warning> {
-    let cause = context.separate_cluster.lock().clone()?;
+    let listed = context.separate_cluster.lock().clone();
+    let cause = listed.or_else(|| missing::warning_cause(context))?;
     Some(Warning::new(
         WarningKind::SeparateClusters,
         cause,
         format!(
             "keep one cluster, and move the other nodes and their jobs to it; if they are meant to be separate, \
-             correct initial_members and join ({})",
+             correct initial_members and join, or remove the obsolete member ({})",
             manual_link("docs/runbooks/TrellisWarning.md#separate_clusters")
         ),
     ))

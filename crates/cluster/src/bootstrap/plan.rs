@@ -59,9 +59,6 @@ pub(crate) struct DiscoveryRound {
     pub bound_cluster: Option<ClusterId>,
     /// The response from each address, or the reason why there is none.
     pub responses: BTreeMap<String, Result<HelloResponse, String>>,
-    /// Set if an existing cluster has looked for a member with this node's name at its address.
-    /// Holds the message for the operator.
-    pub expected_elsewhere: Option<String>,
     /// Why this node must not be a founder of a new cluster now. It may still join one.
     pub founding_obstacle: Option<String>,
 }
@@ -145,13 +142,6 @@ impl BootstrapConfig {
                 self.join.join(", "),
                 format_failures(round)
             ));
-        }
-        if let Some(expected_elsewhere) = round
-            .expected_elsewhere
-            .as_ref()
-            .filter(|_| self.is_alone())
-        {
-            return BootstrapStep::Wait(expected_elsewhere.clone());
         }
         if let Some(obstacle) = &round.founding_obstacle {
             return BootstrapStep::Wait(obstacle.clone());

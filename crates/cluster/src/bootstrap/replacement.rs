@@ -11,18 +11,20 @@
 //! operator.
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use tokio::time::sleep;
 use tracing::{error, info, warn};
+use trellis_api::assessment::{Warning, WarningKind};
 use trellis_consensus::time;
 use trellis_rpc::{ClusterId, pb};
 use trellis_types::manual_link;
 
 use super::{ancestry::Ancestry, plan::Seed};
-use crate::{ClusterContext, HelloError, IdentityChange};
+use crate::{ClusterContext, HelloError, IdentityChange, startup::calls::Call};
 
 /// How often the first node checks whether all initial members are voters.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,20 +35,56 @@ const FORK_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// more than a round of probes, so the warning stays while the fork lasts.
 const FORK_WARNING_TTL: Duration = Duration::from_secs(15);
 
-/// The names of the initial members that have yet to join this replacement cluster. Empty on any
-/// node but its first.
-pub(crate) fn awaited_members(context: &ClusterContext) -> Vec<String> {
+/// The initial members that have yet to join this replacement cluster. Empty on any node but its
+/// first.
+pub(crate) fn awaited_members(context: &ClusterContext) -> Vec<&Seed> {
     if !context.identity.get().awaits_initial_members {
         return Vec::new();
     }
     let members = context.membership().members;
     let is_missing = |seed: &&Seed| members.values().all(|member| member.name != seed.name);
-    let missing = context.bootstrap.initial_members.iter().filter(is_missing);
-    missing.map(|seed| seed.name.clone()).collect()
+    (context.bootstrap.initial_members.iter().filter(is_missing)).collect()
 }
 
-/// Waits until all initial members are voters, and then records that none is awaited. Returns at
-/// once unless this node started a replacement cluster.
+/// Records an empty node that has called or answered, if this is a replacement cluster.
+pub(crate) fn note_waiting_node(context: &ClusterContext, name: &str, address: &str) {
+    if !address.is_empty() && !context.ancestors().is_empty() {
+        let call = Call {
+            name: name.to_owned(),
+            address: address.to_owned(),
+            ..Call::default()
+        };
+        context.waiting_nodes.lock().record(call, time::now());
+    }
+}
+
+/// Returns a warning while initial members are missing, or other empty nodes wait to join.
+pub(crate) fn warning(context: &ClusterContext) -> Option<Warning> {
+    let members = context.membership().members;
+    let waiting = context.waiting_nodes.lock().at(time::now()).into_iter();
+    let mut names: BTreeSet<String> = waiting.map(|call| call.name).collect();
+    names.retain(|name| members.values().all(|member| member.name != *name));
+    let awaited = awaited_members(context).into_iter();
+    names.extend(awaited.map(|seed| seed.name.clone()));
+    let names = Vec::from_iter(names).join(", ");
+    (!names.is_empty()).then(|| {
+        Warning::new(
+            WarningKind::MembersAwaited,
+            format!("this restored or recovered cluster still awaits {names}"),
+            format!(
+                "start each with an empty data directory; if it waits, `trellis status` on it names the command that \
+                 adds it; one that serves may have the same jobs, which shows only if its peer TLS settings match: \
+                 back it up, stop it and run `trellis rebuild` on its directory; remove from initial_members those \
+                 that will not return ({})",
+                manual_link("docs/operations/backup.md")
+            ),
+        )
+    })
+}
+
+/// Waits until all initial members are voters, and a recovered cluster has its former size or three
+/// voters. It then records that none is awaited. Returns at once unless this node started a
+/// replacement cluster.
 pub(crate) async fn await_initial_members(context: Arc<ClusterContext>) {
     while context.identity.get().awaits_initial_members {
         let membership = context.membership();
@@ -54,7 +92,9 @@ pub(crate) async fn await_initial_members(context: Arc<ClusterContext>) {
             let mut members = membership.members.values();
             members.any(|member| member.name == seed.name && membership.is_voter(member.id))
         };
-        if context.bootstrap.initial_members.iter().all(is_voter) {
+        let former_size = context.identity.get().former_members.len() + 1;
+        let has_regrown = membership.all_voters().len() >= former_size.min(3);
+        if has_regrown && context.bootstrap.initial_members.iter().all(is_voter) {
             match context
                 .update_identity(IdentityChange::InitialMembersJoined)
                 .await

@@ -7,10 +7,14 @@
 //! lists the other. See ADR 0038.
 
 use futures::future::join_all;
+use trellis_consensus::Member;
 use trellis_rpc::{Reachability, pb};
 use trellis_types::{NodeId, manual_link};
 
-use super::{ancestry::Ancestry, replacement::record_fork};
+use super::{
+    ancestry::Ancestry,
+    replacement::{note_waiting_node, record_fork},
+};
 use crate::{
     ClusterContext, HelloError,
     lifecycle::Stage,
@@ -74,7 +78,17 @@ pub(crate) fn addresses_to_watch(context: &ClusterContext) -> Vec<String> {
     if context.ancestors().is_empty() {
         return Vec::new();
     }
-    configured_addresses(context)
+    let mut addresses = configured_addresses(context);
+    let former = absent_former_members(context);
+    addresses.extend(former.map(|member| member.address));
+    addresses
+}
+
+/// Returns the members that a recovery has dropped, unless a member has the same name again.
+fn absent_former_members(context: &ClusterContext) -> impl Iterator<Item = Member> {
+    let members = context.membership().members;
+    let former = context.identity.get().former_members.into_iter();
+    former.filter(move |former| members.values().all(|member| member.name != former.name))
 }
 
 /// Returns the addresses to probe. A clone has the ancestors of its original, so it must not probe
@@ -91,14 +105,19 @@ fn configured_addresses(context: &ClusterContext) -> Vec<String> {
 /// Asks the node at `address` where its data comes from, and records a conflict.
 pub(crate) async fn probe(context: &ClusterContext, address: &str) -> Result<(), CallError> {
     let anyone = NodeId::default();
+    let former = absent_former_members(context).find(|member| member.address == address);
     let request = pb::HelloRequest {
         is_sibling_probe: true,
+        expected_member: former.as_ref().map(Into::into),
         ..context.hello_request(anyone)
     };
     let reply =
         peer_client::hello(&context.peers, anyone, address, REQUEST_TIMEOUT, request).await?;
     if let Some(other) = Ancestry::from_reply(&reply) {
         record_conflict(context, &other, address);
+    }
+    if !reply.has_log {
+        note_waiting_node(context, &reply.name, address);
     }
     Ok(())
 }

@@ -107,7 +107,6 @@ async fn discover(context: &ClusterContext) -> Result<BootstrapStep, HelloError>
     Ok(config.next_step(&DiscoveryRound {
         bound_cluster: context.cluster(),
         responses,
-        expected_elsewhere: context.faults.expected_elsewhere.get().cloned(),
         founding_obstacle: missing::founding_obstacle(context),
     }))
 }
@@ -143,7 +142,8 @@ async fn bind_initial_members(
     context: &Arc<ClusterContext>,
     bound: Option<ClusterId>,
 ) -> Result<InitialCluster, String> {
-    missing::ask_numbered_peers(context).await?;
+    missing::ask_numbered_peers(context).await;
+    missing::survivor_obstacle(context).map_or(Ok(()), Err)?;
     let cluster = bound.unwrap_or_else(|| ClusterId(rand::random::<u128>().max(1)));
     bind(context, cluster).await?;
     let config = &context.bootstrap;

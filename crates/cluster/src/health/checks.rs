@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     ClusterContext, lifecycle::Stage, maintenance::capacity::CapacityLimits,
-    membership::activity::own_copy_progress, timeouts::QUORUM_ACK_AGE_MAX,
+    membership::activity::own_copy_progress, startup::missing, timeouts::QUORUM_ACK_AGE_MAX,
 };
 
 /// The process is not live if its check for stalls has not run for this long.
@@ -121,8 +121,8 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
                 None => "participating; waiting for the cluster's first log entry".to_owned(),
             },
         ),
-        Stage::Running => match context.faults.expected_elsewhere.get() {
-            Some(reason) => (false, reason.clone()),
+        Stage::Running => match missing::client_refusal(context) {
+            Some(reason) => (false, reason),
             None => (true, "participating".to_owned()),
         },
         Stage::Stopped(reason) => (false, reason.to_string()),

@@ -63,7 +63,10 @@ impl Contact {
 
     /// Whether the member has answered the latest hello since it began to seem missing.
     pub(crate) fn answers_hello(&self) -> bool {
-        self.greeting == Some(Greeting::Answered)
+        matches!(
+            self.greeting,
+            Some(Greeting::Answered | Greeting::Refusing(_))
+        )
     }
 
     /// Whether the member takes part in replication. It may still be behind.
@@ -109,7 +112,7 @@ impl Contact {
         }
         match self.greeting.as_ref()? {
             Greeting::Answered => Some(RUNS_WITHOUT_SERVING),
-            Greeting::Failed(reason) => Some(reason),
+            Greeting::Refusing(reason) | Greeting::Failed(reason) => Some(reason),
         }
     }
 }

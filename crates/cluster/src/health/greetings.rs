@@ -25,6 +25,7 @@ use crate::{
     bootstrap::{replacement, siblings},
     convert::decode_cluster_id,
     lifecycle::Stage,
+    membership::addresses::current_members,
     peer_client::{self, CallError, describe_other_cluster},
     timeouts::MISSING_REPORT_AGE,
 };
@@ -46,7 +47,7 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Target {
     Member(NodeId),
-    /// A configured address at which no member is heard from.
+    /// A configured or former address at which no member is heard from.
     PossibleSibling(String),
 }
 
@@ -92,11 +93,16 @@ fn targets(context: &ClusterContext) -> BTreeMap<Target, Duration> {
     let mut members = context.membership().members;
     let mut targets = BTreeMap::new();
     if is_participating {
+        // Until a restored cluster has grown, its former founders may be starting with empty disks.
+        let interval = match members.len() {
+            ..3 => SILENT_INTERVAL,
+            _ => SIBLING_INTERVAL,
+        };
         for address in siblings::addresses_to_watch(context) {
             let is_there = |member: &Member| contacts.with(member.id).stores();
             let mut at_address = members.values().filter(|member| member.address == address);
             if !at_address.any(is_there) {
-                targets.insert(Target::PossibleSibling(address), SIBLING_INTERVAL);
+                targets.insert(Target::PossibleSibling(address), interval);
             }
         }
     }
@@ -125,7 +131,7 @@ fn is_in_handshake(context: &ClusterContext) -> bool {
 async fn call(context: &ClusterContext, target: Target) -> Target {
     match &target {
         Target::Member(node) => {
-            if let Some(member) = context.membership().members.remove(node) {
+            if let Some(member) = current_members(context).remove(node) {
                 let greeting = greet_and_pass_on(context, &member).await;
                 context.member_table.record_greeting(*node, greeting);
             }
@@ -164,6 +170,10 @@ async fn greet_and_pass_on(context: &ClusterContext, member: &Member) -> Greetin
         }
     }
     match reply_of(context, member, result) {
+        Ok(reply) if reply.caller_refused => Greeting::Refusing(format!(
+            "it has not admitted this node; if that lasts, run `trellis member trust {}` on it",
+            context.address
+        )),
         Ok(_) => Greeting::Answered,
         Err(reason) => Greeting::Failed(with_version_hint(context, *id, reason)),
     }

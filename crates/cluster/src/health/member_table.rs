@@ -144,6 +144,8 @@ fn max_progress(old: DurableProgress, new: DurableProgress) -> DurableProgress {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Greeting {
     Answered,
+    /// The member has answered, but does not admit this node. Holds the message for the operator.
+    Refusing(String),
     /// Holds the cause, as a message for the operator.
     Failed(String),
 }

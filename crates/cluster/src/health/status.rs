@@ -18,8 +18,8 @@ use super::{
 };
 use crate::{
     ClusterContext, DiskSpace, assessment::current, bootstrap::replacement, lifecycle::Stage,
-    maintenance::capacity::CapacityLimits, membership::activity, timeouts::STATUS_REPORT_AGE_MAX,
-    upgrade::progress::upgrade_status,
+    maintenance::capacity::CapacityLimits, membership::activity, startup::missing,
+    timeouts::STATUS_REPORT_AGE_MAX, upgrade::progress::upgrade_status,
 };
 
 /// The status of a node and its view of the cluster. Both people and programs read it, and later
@@ -144,7 +144,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
     let (stage, waits_for) = match &*context.stage.borrow() {
         Stage::Bootstrapping(reason) => ("forming", Some(reason.clone())),
         Stage::Hello(reason) => ("hello", Some(reason.clone())),
-        Stage::Running => ("running", context.faults.expected_elsewhere.get().cloned()),
+        Stage::Running => ("running", missing::client_refusal(context)),
         Stage::Stopped(reason) => ("stopped", Some(reason.to_string())),
     };
     let consensus = context.consensus.get();

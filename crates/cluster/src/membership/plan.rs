@@ -63,7 +63,7 @@ pub(crate) struct MemberView {
     pub sync_delay: Option<Duration>,
     /// The highest feature level that the member's binary supports, if that is known.
     pub level: Option<u32>,
-    /// The peer address in the member's current configuration, if it has reported one.
+    /// The peer address in the member's configuration, if it has reported one that the leader uses.
     pub address: Option<String>,
     /// Whether the member is quarantined. It must then not become the leader or be promoted.
     pub quarantined: bool,
@@ -406,11 +406,7 @@ impl ClusterView {
     /// Returns the member with its reported address, if that address is not in the membership yet.
     fn with_new_address(&self, member: &Member) -> Option<Member> {
         let address = self.member_views.get(&member.id)?.address.clone()?;
-        // An address that is already in the membership is either unchanged, or belongs to another
-        // member and must be a mistake.
-        let mut others = self.membership.members.values();
-        let taken = others.any(|other| other.address == address);
-        (!taken).then(|| Member {
+        (address != member.address).then(|| Member {
             address,
             ..member.clone()
         })

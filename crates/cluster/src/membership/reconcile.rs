@@ -15,6 +15,7 @@ use trellis_queue::{LeaderCommand, Setting};
 use trellis_types::NodeId;
 
 use super::{
+    addresses,
     admin::{await_commit, propose},
     plan::{MembershipStep, next_step},
     view::cluster_view,
@@ -43,6 +44,7 @@ pub(crate) async fn reconcile_membership(context: Arc<ClusterContext>, consensus
             context.waiting_learners.lock().clear();
             continue;
         }
+        addresses::on_announced(&context, context.id(), &context.address);
         let guard = context.change_lock.lock().await;
         let mut view = cluster_view(&context, &consensus);
         let mut step = next_step(&view);

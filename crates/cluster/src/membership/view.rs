@@ -86,7 +86,7 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
                 lag: Some(0),
                 sync_delay: Some(Duration::ZERO),
                 level: Some(FEATURE_LEVEL),
-                address: Some(context.address.clone()),
+                address: consensus.address_of(id),
                 quarantined: context.faults.quarantine_reason.get().is_some(),
                 unfit: false,
                 draining: false,
@@ -123,7 +123,7 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
             },
             address: row
                 .map(|(report, _)| report.address)
-                .filter(|address| !address.is_empty()),
+                .filter(|address| consensus.address_of(id).as_ref() == Some(address)),
         }
     };
     let member_views = membership

@@ -4,25 +4,20 @@
 //! it. Members therefore keep sending hellos to the address of each member whose reports are
 //! missing (`health::greetings`), and a node listens briefly before it founds a cluster.
 //!
-//! A hello that is meant for a member with this node's name has two effects:
-//!
-//! - An empty node founds no cluster while such hellos arrive. It may still join one, because the
-//!   members look for every node that is being replaced.
-//! - A node without configured peers could never join, so it tells the operator to set `join`. If
-//!   it has already bootstrapped, it refuses clients.
-//!
+//! One rule applies while a node of another cluster calls for this one: an empty node founds
+//! nothing, a lone node refuses clients, and a larger cluster warns. An empty node may still join.
 //! See ADR 0055.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use tracing::error;
-use trellis_consensus::{Member, time};
-use trellis_rpc::{ClusterId, pb};
-use trellis_types::{NodeId, manual_link};
+use trellis_consensus::time;
+use trellis_rpc::pb;
+use trellis_types::{NodeId, manual_link, shell_word};
 
-use super::requests::REQUEST_TIMEOUT;
-use crate::{ClusterContext, convert, peer_client};
+use super::{calls::Call, requests::REQUEST_TIMEOUT};
+use crate::{ClusterContext, bootstrap::siblings, convert, peer_client};
 
 /// How long an empty node listens before it founds a cluster. This spans several Raft heartbeats.
 const LISTEN_TIME: Duration = Duration::from_millis(400);
@@ -33,6 +28,30 @@ const EXTENDED_LISTEN_TIME: Duration = Duration::from_secs(4);
 
 /// How often a listening node checks whether it may proceed.
 pub(crate) const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What a node does while another cluster calls for it.
+enum Response {
+    FoundNothing(Vec<Call>),
+    RefuseClients(Call),
+    Warn(Call),
+}
+
+/// Applies the rule to a node whose log lists `member_count` members.
+fn decide(member_count: usize, calls: Vec<Call>) -> Option<Response> {
+    if member_count == 0 {
+        return (!calls.is_empty()).then_some(Response::FoundNothing(calls));
+    }
+    let call = calls.into_iter().find(|call| call.displaced.is_some())?;
+    Some(match member_count {
+        1 => Response::RefuseClients(call),
+        _ => Response::Warn(call),
+    })
+}
+
+fn response(context: &ClusterContext) -> Option<Response> {
+    let calls = context.calls_from_elsewhere.lock().at(time::now());
+    decide(context.membership().members.len(), calls)
+}
 
 /// Whether this node could found a cluster, but must first give an existing one the time to call.
 pub(crate) fn is_listening(context: &ClusterContext) -> bool {
@@ -61,119 +80,131 @@ pub(crate) fn founding_obstacle(context: &ClusterContext) -> Option<String> {
     survivor_obstacle(context)
 }
 
-/// Returns the message for the operator if members of a cluster are looking for this node's name.
-pub(crate) fn survivor_obstacle(context: &ClusterContext) -> Option<String> {
-    let survivors = context.survivors.lock().names(time::now());
-    describe_survivors(context.name(), &survivors)
+/// Records a hello in which a node of another cluster calls for this one.
+pub(crate) fn on_hello(context: &ClusterContext, request: &pb::HelloRequest) {
+    // A clone has the node IDs of its original. A member that has lost its disk has a new one.
+    let member = (request.expected_member.as_ref())
+        .filter(|member| member.name == context.name() && member.id != context.id().0);
+    let has_log = context.has_log();
+    let counts = if has_log {
+        member.is_some_and(|member| is_from_unrelated_cluster(context, request, member))
+    } else {
+        // A restored cluster does not know its former members, but probes the nodes that it lists.
+        member.is_some() || request.is_sibling_probe
+    };
+    if !counts {
+        return;
+    }
+    let call = Call {
+        name: request.name.clone(),
+        address: request.address.clone(),
+        has_majority: request.serving_ms > 0 || request.is_sibling_probe,
+        displaced: member.filter(|_| has_log).map(|member| NodeId(member.id)),
+    };
+    let was_refusing = client_refusal(context).is_some();
+    (context.calls_from_elsewhere.lock()).record(call, time::now());
+    if !was_refusing && let Some(why) = client_refusal(context) {
+        error!(why, "refusing all clients");
+        context.update_client_block();
+    }
 }
 
-/// Records the caller if this node is empty, and the caller expects another node with its name.
-pub(crate) fn note_survivor(context: &ClusterContext, request: &pb::HelloRequest) {
-    if let Some(member) = &request.expected_member
-        && is_predecessor(context, &Member::from(member.clone()))
-        && !context.has_log()
-    {
-        context.survivors.lock().record(&request.name, time::now());
-    }
+/// A cluster with the same jobs must not make this node refuse the clients that it already serves.
+fn is_from_unrelated_cluster(
+    context: &ClusterContext,
+    request: &pb::HelloRequest,
+    expected: &pb::Member,
+) -> bool {
+    let theirs = request.cluster.as_deref();
+    let Some(theirs) = theirs.and_then(convert::decode_cluster_id) else {
+        return false;
+    };
+    let ancestors = context.ancestors();
+    // A clone probes its former address, where its original may have been restored since.
+    let is_from_clone = expected.id == request.from && !ancestors.is_empty();
+    // The advice needs the caller's address, which it sends once it has passed its ID check.
+    Some(theirs) != context.cluster()
+        && !request.address.is_empty()
+        && !is_from_clone
+        && !ancestors.contains(&theirs)
+        && !siblings::on_hello(context, request)
 }
 
 /// Asks the other pods of a StatefulSet whether their cluster has a member with this node's name.
 /// Their own hellos may not arrive, because DNS can still give them the address of its former pod.
-///
-/// # Errors
-///
-/// Returns the message for the operator if one has.
-pub(crate) async fn ask_numbered_peers(context: &ClusterContext) -> Result<(), String> {
+pub(crate) async fn ask_numbered_peers(context: &ClusterContext) {
     let calls = context.numbered_peers.iter().map(|address| {
         let request = pb::HelloRequest::default();
         let anyone = NodeId::default();
         peer_client::hello(&context.peers, anyone, address, REQUEST_TIMEOUT, request)
     });
-    let mut survivors = Vec::new();
     for reply in join_all(calls).await.into_iter().flatten() {
-        let response = convert::decode_hello(reply);
-        let mut members = response.membership.members.values();
-        if members.any(|member| is_predecessor(context, member)) {
-            survivors.push(response.name);
+        let call = Call {
+            name: reply.name.clone(),
+            address: reply.address.clone(),
+            has_majority: reply.leader.is_some(),
+            displaced: None,
+        };
+        let members = convert::decode_hello(reply).membership.members;
+        let mut others = members.values().filter(|member| member.id != context.id());
+        if others.any(|member| member.name == context.name()) {
+            (context.calls_from_elsewhere.lock()).record(call, time::now());
         }
     }
-    // A hello may have arrived during the calls.
-    let obstacle = survivor_obstacle(context);
-    let obstacle = obstacle.or_else(|| describe_survivors(context.name(), &survivors));
-    obstacle.map_or(Ok(()), Err)
 }
 
-/// Whether `member` had this node's name on an earlier disk.
-fn is_predecessor(context: &ClusterContext, member: &Member) -> bool {
-    member.name == context.name() && member.id != context.id()
-}
-
-fn describe_survivors(name: &str, survivors: &[String]) -> Option<String> {
-    if survivors.is_empty() {
+/// Returns the message for the operator while this node is empty, and another cluster calls for it.
+pub(crate) fn survivor_obstacle(context: &ClusterContext) -> Option<String> {
+    let Response::FoundNothing(calls) = response(context)? else {
         return None;
-    }
+    };
+    let name = context.name();
+    let names: Vec<&str> = calls.iter().map(|call| call.name.as_str()).collect();
+    let advice = match calls.iter().find(|call| call.has_majority) {
+        Some(Call { address, .. }) => format!(
+            "run `trellis member trust {}` on {name} and then `trellis member add {}` on that cluster, or restart \
+             {name} with `join = [{address:?}]`",
+            shell_word(address),
+            context.address
+        ),
+        None => "that cluster has no leader, so start its other members; if most have lost their data, stop the \
+                 empty nodes first, and then use `trellis recover` on a survivor, or `trellis backup save --stale` \
+                 and `trellis restore`"
+            .to_owned(),
+    };
     Some(format!(
-        "{name} is empty, but is a member of a cluster that still runs on {}, so it forms no new one; if that cluster \
-         has a majority, run `trellis member add` there; otherwise stop the empty nodes first, and then use `trellis \
-         recover` on a survivor, or `trellis backup save --stale` and `trellis restore`; to give up its jobs, stop all \
-         of its nodes ({})",
-        survivors.join(", "),
+        "{name} is empty, but is a member of a cluster that still runs on {}, so it forms no new one; {advice}; to \
+         give up its jobs, stop all of its nodes ({})",
+        names.join(", "),
         manual_link("docs/errors/forming.md#empty-nodes-beside-survivors")
     ))
 }
 
-/// Returns the member that a node of another cluster expects at this address, if this node is alone
-/// and has taken that member's place.
-pub(crate) fn displaced_member(
-    context: &ClusterContext,
-    request: &pb::HelloRequest,
-) -> Option<Member> {
-    let member = Member::from(request.expected_member.clone()?);
-    if member.name != context.name() {
+/// Returns the message for the operator while this node is alone, and another cluster calls for it.
+pub(crate) fn client_refusal(context: &ClusterContext) -> Option<String> {
+    let Response::RefuseClients(call) = response(context)? else {
         return None;
-    }
-    if !context.has_log() {
-        return context.bootstrap.is_alone().then_some(member);
-    }
-    // A clone has the node IDs of its original, and probes its former address. A member that has
-    // lost its disk has a new ID, and no ancestors.
-    let is_from_clone = member.id == context.id()
-        || (member.id.0 == request.from && !context.ancestors().is_empty());
-    // The advice needs the caller's address, which it sends once it has passed its ID check.
-    let has_address = !request.address.is_empty();
-    let is_alone = context.membership().members.len() == 1;
-    (is_alone && has_address && !is_from_clone).then_some(member)
+    };
+    Some(format!(
+        "{}, but this node has formed a separate cluster: stop it, move its data directory aside (it has the only \
+         copy of any jobs put since then), and start it with `join = [{:?}]`; if that member is obsolete, run \
+         `trellis member remove {}` on that cluster ({})",
+        describe_displacement(context, &call),
+        call.address,
+        call.displaced?,
+        manual_link("docs/errors/forming.md")
+    ))
 }
 
-/// Records that `cluster` expects the [`displaced_member`] at this address, and refuses clients.
-pub(crate) fn on_hello_for_member(
-    context: &ClusterContext,
-    cluster: ClusterId,
-    member: &Member,
-    caller_address: &str,
-) {
-    let has_log = context.has_log();
-    let advice = if has_log {
-        "this node has formed a separate cluster: stop it, move its data directory aside (it has the only copy \
-             of any jobs put since then), and start it"
-    } else {
-        "this node is not configured with any of its members: start it"
-    };
-    let reason = format!(
-        "cluster {cluster} has a member {:?} at this address, but {advice} with `join = [{caller_address:?}]`; if that member is \
-         obsolete, run `trellis member remove {}` on that cluster and restart this node ({})",
-        member.name,
-        member.id,
-        manual_link("docs/errors/forming.md")
-    );
-    if context
-        .faults
-        .expected_elsewhere
-        .set(reason.clone())
-        .is_ok()
-        && has_log
-    {
-        error!(why = reason, "refusing all clients");
+/// Returns the cause of a warning while another cluster calls for this member of a larger one.
+pub(crate) fn warning_cause(context: &ClusterContext) -> Option<String> {
+    match response(context)? {
+        Response::Warn(call) => Some(describe_displacement(context, &call)),
+        Response::FoundNothing(_) | Response::RefuseClients(_) => None,
     }
-    context.update_client_block();
+}
+
+fn describe_displacement(context: &ClusterContext, call: &Call) -> String {
+    let (caller, address, name) = (&call.name, &call.address, context.name());
+    format!("the cluster of {caller} at {address} has another member named {name} at this address")
 }

@@ -36,6 +36,7 @@ use crate::{
         task::{InitialCluster, bootstrap_or_join, join_if_cluster_exists},
     },
     lifecycle::Stage,
+    membership::addresses::current_members,
 };
 
 /// How often a member without a leader asks its peers whether it has been removed.
@@ -127,16 +128,9 @@ async fn handshake(
             .store(claim == IdClaim::Free, Ordering::Relaxed);
         // Earlier responses only supply more addresses. The decision uses a single round, because a
         // peer that had no leader earlier may have one now.
-        let members: Vec<Member> = local
-            .membership
-            .members
-            .values()
-            .chain(
-                responses
-                    .values()
-                    .flat_map(|response| response.membership.members.values()),
-            )
-            .cloned()
+        let listed = responses.values().map(|response| &response.membership);
+        let members: Vec<Member> = listed
+            .flat_map(|membership| membership.members.values().cloned())
             .collect();
         let (latest, failures) = hello_round(context, &local, &members, extra_addresses).await;
         responses = latest;
@@ -198,8 +192,8 @@ fn local_progress(context: &ClusterContext, consensus: &Consensus) -> Option<Loc
     })
 }
 
-/// Sends one hello to each other member, configured address and extra address. Returns the
-/// responses, and a message for each failure.
+/// Sends one hello to each other member, configured address and extra address. `members` are those
+/// that peers have listed. Returns the responses, and a message for each failure.
 async fn hello_round(
     context: &ClusterContext,
     local: &LocalProgress,
@@ -211,14 +205,11 @@ async fn hello_round(
     for address in extra_addresses.iter().chain(&configured) {
         targets.insert(address.clone(), NodeId::default());
     }
-    for member in members.iter().filter(|member| member.id != local.id) {
+    // Without a leader, no membership records the address to which a member has moved.
+    let current = current_members(context);
+    let members = members.iter().chain(current.values());
+    for member in members.filter(|member| member.id != local.id) {
         targets.insert(member.address.clone(), member.id);
-        // Without a leader, no membership records the address to which a member has moved.
-        if let Some(consensus) = context.consensus.get()
-            && let Some(announced) = consensus.address_of(member.id)
-        {
-            targets.insert(announced, member.id);
-        }
     }
     let calls = targets.iter().map(async |(address, id)| {
         let result = send_hello(context, *id, address).await;
@@ -257,8 +248,7 @@ pub(crate) async fn watch_for_removal(context: Arc<ClusterContext>, consensus: C
         let Some(local) = local_progress(&context, &consensus) else {
             continue;
         };
-        let members: Vec<Member> = local.membership.members.values().cloned().collect();
-        let (responses, _) = hello_round(&context, &local, &members, &[]).await;
+        let (responses, _) = hello_round(&context, &local, &[], &[]).await;
         // Raft is running, so the term and index may advance during the round and cannot be
         // compared. The epoch is read again: it is on disk before any peer learns of it.
         let local = LocalProgress {

@@ -52,8 +52,7 @@ impl AddressBook {
     /// Records that the member `id` has announced `address`, and returns whether its address has
     /// changed.
     ///
-    /// The announcement is ignored if `id` is not a member, or if the address is empty or is
-    /// recorded for another member, because two members cannot share an address.
+    /// The announcement is ignored if `id` is not a member, or if the address is empty.
     pub(crate) fn on_announced(&self, id: NodeId, address: &str) -> bool {
         let mut inner = self.0.lock();
         let Some(recorded) = inner.recorded.get(&id) else {
@@ -62,12 +61,11 @@ impl AddressBook {
         if recorded.address == address {
             return inner.announced.remove(&id).is_some();
         }
-        let is_taken = inner.recorded.values().any(|info| info.address == address);
         let already_announced = inner
             .announced
             .get(&id)
             .is_some_and(|already_announced| already_announced == address);
-        if address.is_empty() || is_taken || already_announced {
+        if address.is_empty() || already_announced {
             return false;
         }
         inner.announced.insert(id, address.to_owned());
@@ -175,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_cannot_announce_the_address_of_another() {
+    fn a_member_can_announce_the_address_of_another() {
         let addresses = AddressBook::default();
         let mut both = membership(5, "b:1");
         let mut nodes: BTreeMap<_, _> =
@@ -188,14 +186,14 @@ mod tests {
             openraft::Membership::new(voters, nodes).expect("the membership is valid"),
         );
         addresses.set_membership(&both);
-        assert!(!addresses.on_announced(NodeId(2), "c:1"));
+        assert!(addresses.on_announced(NodeId(2), "c:1"));
         assert!(
             !addresses.on_announced(NodeId(2), ""),
             "an empty address is ignored"
         );
         assert_eq!(
             addresses.member(NodeId(2), &member_info("b:0")).address,
-            "b:1"
+            "c:1"
         );
     }
 }

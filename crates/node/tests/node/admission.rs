@@ -199,6 +199,18 @@ async fn only_the_open_methods_answer_without_a_members_secret() {
     }
 }
 
+/// They need the fingerprints if they are restarted with settings that enforce admission.
+#[test]
+fn nodes_that_admit_everyone_still_store_their_members() {
+    let mut hosts = Cluster::new(&["n1", "n2"]);
+    hosts.start_all();
+    hosts.wait("n1 has stored the fingerprint of n2", |hosts| {
+        let fingerprint = hosts.dir("n2").identity.get().secret?.fingerprint();
+        let known = hosts.dir("n1").identity.get().known_peers;
+        (known.first()?.fingerprint? == fingerprint).then_some(())
+    });
+}
+
 /// Returns the stopped members `n1` and `n2`, which have stored no secret. Both have new addresses.
 fn moved_members_without_secrets() -> Cluster {
     let mut hosts = Cluster::with_timers(&["n1"], Timers::Production);

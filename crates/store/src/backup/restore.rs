@@ -177,6 +177,7 @@ fn unpack<R: Read>(
         bootstrapped: true,
         former_address: None,
         admits_initial_members: true,
+        former_members: Vec::new(),
         replaced_cluster: source_cluster(&header),
         last_location: Vec::new(),
         unbound_from: None,

@@ -34,6 +34,7 @@ impl Identity for DiskIdentity {
             epoch: stored.epoch,
             former_address: stored.former_address,
             awaits_initial_members: stored.admits_initial_members,
+            former_members: stored.former_members,
             replaced_cluster: stored.replaced_cluster,
             has_run_without_peers: stored.has_run_without_peers,
             secret: stored.secret,

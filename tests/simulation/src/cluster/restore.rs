@@ -1,7 +1,7 @@
 //! Creates clusters with a given initial state: one restored from a backup, or one at an earlier
 //! feature level.
 
-use std::{io, sync::Arc};
+use std::{io, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use trellis_cluster::{Disk as _, Identity, IdentityChange, testing::MemoryIdentity};
@@ -71,12 +71,23 @@ impl World {
 
     /// Wipes the initial members and restores `backup` on the first. It starts no node.
     pub(super) fn restore_from(&mut self, backup: Backup) -> io::Result<()> {
+        self.restore_on(0, backup, Vec::new())
+    }
+
+    /// Like [`Self::restore_from`], but on any host. With `former_members`, the result is that of
+    /// `trellis recover`.
+    pub(super) fn restore_on(
+        &mut self,
+        host: usize,
+        backup: Backup,
+        former_members: Vec<Member>,
+    ) -> io::Result<()> {
         let Backup {
             state,
             checkpoint,
             applied,
         } = backup;
-        for host_index in 0..self.clients.nodes.len() {
+        for host_index in 0..self.clients.nodes.len().max(host + 1) {
             self.kill(host_index, true, 0);
             self.wipe(host_index);
         }
@@ -101,11 +112,14 @@ impl World {
         if machine.expired_failed_jobs() != loaded.machine.expired_failed_jobs() {
             return Err(io::Error::other("the restore has lost failed jobs"));
         }
-        let dir = &mut self.hosts[0].dir;
-        dir.identity = Arc::new(MemoryIdentity::restored(dir.identity.get().node));
+        let dir = &mut self.hosts[host].dir;
+        dir.identity = Arc::new(MemoryIdentity::restored(
+            dir.identity.get().node,
+            former_members,
+        ));
         dir.disk.write_clock_checkpoint(checkpoint)?;
         let index = loaded.applied.map_or(0, |applied| applied.index) + 1;
-        self.install_state(1, index, &machine, &state, &records)
+        self.install_state(host..host + 1, index, &machine, &state, &records)
     }
 
     /// Writes the state of an empty cluster at feature level `level` to the disks of all initial
@@ -116,7 +130,7 @@ impl World {
             meta.now = Timestamp(WALL_START_MS.unsigned_abs());
         })?;
         self.install_state(
-            self.clients.nodes.len(),
+            0..self.clients.nodes.len(),
             1,
             &machine,
             &MemoryState::new(),
@@ -124,18 +138,18 @@ impl World {
         )
     }
 
-    /// Makes the first `node_count` disks, which must be empty, the voters of a new cluster whose
+    /// Makes the disks of `hosts`, which must be empty, the voters of a new cluster whose
     /// state at `index` is `machine`. Job bodies are read from `bodies`, and `history` has the
     /// history records with their bodies.
     fn install_state(
         &self,
-        node_count: usize,
+        hosts: Range<usize>,
         index: u64,
         machine: &Machine,
         bodies: &MemoryState,
         history: &[(SegmentRecord, Bytes)],
     ) -> io::Result<()> {
-        let hosts = &self.hosts[..node_count];
+        let hosts = &self.hosts[hosts];
         // An empty log has no vote, so the state must precede every term.
         let position = Position {
             term: 0,

@@ -360,11 +360,13 @@ impl World {
         self.clients.environment.is_at_highest_level()
     }
 
-    /// Acts as an operator who repeats `trellis member add` for each added node until it has
-    /// joined. The initial members must be admitted without that.
+    /// Acts as an operator who repeats `trellis member add` for each added or removed node until it
+    /// has joined. The other members must be admitted without that.
     fn invite_waiting_nodes(&self) {
-        for added in self.hosts.iter().skip(self.clients.nodes.len()) {
-            if added.join.is_empty() || added.frozen || added.suspended {
+        for (index, added) in self.hosts.iter().enumerate() {
+            let is_new =
+                index >= self.clients.nodes.len() || self.may_be_removed.contains(&added.id);
+            if !is_new || added.join.is_empty() || added.frozen || added.suspended {
                 continue;
             }
             let is_waiting = added

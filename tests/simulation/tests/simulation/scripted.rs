@@ -8,6 +8,31 @@ fn a_moved_member_is_admitted_even_by_a_node_that_it_never_met() {
 }
 
 #[test]
+fn a_refused_member_names_the_command_that_admits_it() {
+    scripted::a_refused_member_names_the_command_that_admits_it();
+}
+
+#[test]
+fn members_form_a_majority_at_each_others_addresses() {
+    scripted::members_form_a_majority_at_each_others_addresses();
+}
+
+#[test]
+fn the_former_address_of_a_member_admits_nobody() {
+    scripted::the_former_address_of_a_member_admits_nobody();
+}
+
+#[test]
+fn a_recovery_on_an_added_member_leaves_one_cluster() {
+    scripted::a_recovery_on_an_added_member_leaves_one_cluster();
+}
+
+#[test]
+fn a_second_cluster_refuses_clients_or_warns_while_survivors_call() {
+    scripted::a_second_cluster_refuses_clients_or_warns_while_survivors_call();
+}
+
+#[test]
 fn a_stale_disk_fault_can_be_healed_at_any_time() {
     scripted::a_stale_disk_fault_can_be_healed_at_any_time();
 }

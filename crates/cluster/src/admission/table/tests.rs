@@ -182,3 +182,16 @@ fn a_replaced_node_of_another_shard_is_dropped() {
     table.record(&address(7), &replacement, &view);
     assert_eq!(admitted(&mut table, &view), [9]);
 }
+
+#[test]
+fn without_a_leader_a_configured_address_admits_only_a_member() {
+    let view = LocalView {
+        fallback: vec![address(3), address(4), address(5)],
+        ..view()
+    };
+    let mut table = PeerTable::default();
+    table.record(&address(3), &reply(6, OURS, &[]), &view);
+    table.record(&address(4), &reply(4, OURS, &[]), &view);
+    table.record(&address(5), &reply(5, OURS, &[1, 5]), &view);
+    assert_eq!(admitted(&mut table, &view), [5, 6]);
+}

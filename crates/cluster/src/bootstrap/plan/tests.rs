@@ -80,7 +80,6 @@ fn round(bound_cluster: Option<ClusterId>, received: Vec<HelloResponse>) -> Disc
     DiscoveryRound {
         bound_cluster,
         responses,
-        expected_elsewhere: None,
         founding_obstacle: None,
     }
 }

@@ -268,9 +268,6 @@ fn a_member_that_moved_is_found_at_its_new_address() {
         ..member(2, "n2")
     };
     assert_eq!(next_step(&moved), MembershipStep::UpdateAddress(updated));
-    let address_taken =
-        three_voters().with_view(2, |member_view| member_view.address = Some("n3:1".into()));
-    assert_eq!(next_step(&address_taken), MembershipStep::Idle(Vec::new()));
     let stayed =
         three_voters().with_view(2, |member_view| member_view.address = Some("n2:1".into()));
     assert_eq!(next_step(&stayed), MembershipStep::Idle(Vec::new()));

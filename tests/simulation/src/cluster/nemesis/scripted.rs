@@ -14,7 +14,11 @@ use trellis_checker::{
 use trellis_cluster::{AdminError, Identity as _, IdentityChange};
 use trellis_node::Node;
 
-pub use self::admission::a_moved_member_is_admitted_even_by_a_node_that_it_never_met;
+pub use self::admission::{
+    a_moved_member_is_admitted_even_by_a_node_that_it_never_met,
+    a_refused_member_names_the_command_that_admits_it,
+    members_form_a_majority_at_each_others_addresses, the_former_address_of_a_member_admits_nobody,
+};
 pub use self::clients::{
     a_pull_that_commits_after_its_error_hides_no_message,
     a_stop_answers_forwarded_requests_and_closes_their_connections,
@@ -23,6 +27,8 @@ pub use self::clients::{
     only_a_client_with_a_job_prolongs_a_drain_with_shards,
 };
 pub use self::founders::{
+    a_recovery_on_an_added_member_leaves_one_cluster,
+    a_second_cluster_refuses_clients_or_warns_while_survivors_call,
     empty_founders_form_no_cluster_beside_survivors,
     of_nodes_that_first_ran_alone_only_one_accepts_puts,
 };

@@ -8,11 +8,12 @@ use trellis_checker::{
     workload::Profile,
 };
 use trellis_cluster::Identity as _;
+use trellis_consensus::Member;
 use trellis_testkit::recording::request_once;
 use trellis_types::{Priority, Seconds};
 
-use super::{READY_TIMEOUT_MS, three_node_world, wait_until_all_ready};
-use crate::cluster::world::World;
+use super::{READY_TIMEOUT_MS, administer, three_node_world, wait_until_all_ready};
+use crate::cluster::{host::address, world::World};
 
 const FOUNDERS: [usize; 3] = [0, 1, 2];
 const SURVIVORS: [usize; 2] = [3, 4];
@@ -34,12 +35,12 @@ enum SurvivorFault {
 }
 
 #[track_caller]
-fn wait_for(world: &mut World, condition: impl FnMut(&mut World) -> bool) {
+pub(super) fn wait_for(world: &mut World, condition: impl FnMut(&mut World) -> bool) {
     let holds = world.run_until(READY_TIMEOUT_MS, condition);
     assert!(holds, "{}", world.describe_nodes());
 }
 
-fn accepts_put(world: &mut World, host: usize) -> bool {
+pub(super) fn accepts_put(world: &mut World, host: usize) -> bool {
     let put = Call::Put {
         tube: Profile::paced_tube(),
         priority: Priority(0),
@@ -66,6 +67,117 @@ fn grown_cluster(seed: u64) -> World {
     }
     assert!(accepts_put(&mut world, 0));
     world
+}
+
+/// Starts the empty founders, some after a crash, and checks that they found nothing. Returns the
+/// reason that the first one gives.
+fn restart_waiting_founders(world: &mut World, seed: u64) -> String {
+    for host in FOUNDERS {
+        if world.random.random_bool(0.5) {
+            world.kill(host, true, 0);
+        }
+        world.start(host);
+    }
+    let has_bound = world.run_until(ROUND_MS, |world| {
+        let mut founders = world.hosts[..FOUNDERS.len()].iter();
+        founders.any(|host| host.dir.identity.get().cluster.is_some())
+    });
+    assert!(!has_bound, "seed {seed}\n{}", world.describe_nodes());
+    let status = world.hosts[0].status().expect("a process");
+    status.waits_for.expect("a reason")
+}
+
+fn has_warning(world: &World, host: usize, name: &str) -> bool {
+    world.hosts[host].status().is_some_and(|status| {
+        let mut warnings = status.assessment.warnings.iter();
+        warnings.any(|warning| warning.name == name)
+    })
+}
+
+/// An added member is restored, or is recovered and lists no founder. The founders return empty.
+pub fn a_recovery_on_an_added_member_leaves_one_cluster() {
+    trellis_consensus::run_blocking_inline();
+    let [chosen, lost] = SURVIVORS;
+    for seed in 1..=4 {
+        let mut world = grown_cluster(seed);
+        // The job must become durable.
+        world.run_until(1_000, |_| false);
+        let backup = world.save_backup(chosen).expect("a backup");
+        let mut former_members = Vec::new();
+        if seed % 2 == 0 {
+            world.hosts[chosen].join = vec![world.hosts[lost].name.clone()];
+            former_members.extend(FOUNDERS.map(|host| &world.hosts[host]).map(|host| Member {
+                id: host.dir.identity.get().node,
+                name: host.name.clone(),
+                address: address(&host.name),
+            }));
+        }
+        world.kill(lost, true, 0);
+        (world.restore_on(chosen, backup, former_members)).expect("a restore");
+        for _ in 0..2 {
+            world.kill(chosen, true, 0);
+            world.start(chosen);
+            wait_for(&mut world, |world| world.hosts[chosen].is_ready());
+            let reason = restart_waiting_founders(&mut world, seed);
+            assert!(reason.contains("trellis member add"), "{reason}");
+            assert!(!reason.contains("trellis recover"), "{reason}");
+            assert!(has_warning(&world, chosen, "members_awaited"));
+        }
+
+        for host in FOUNDERS {
+            let [cluster, founder] = [chosen, host].map(|host| address(&world.hosts[host].name));
+            administer(&mut world, host, |node| async move {
+                node.cluster().trust(&cluster).await
+            });
+            administer(&mut world, chosen, |node| async move {
+                node.cluster().add_member(&founder).await
+            });
+            wait_for(&mut world, |world| {
+                let status = world.hosts[host].status();
+                status.is_some_and(|status| status.ready && status.jobs == 1)
+            });
+        }
+        wait_for(&mut world, |world| {
+            !has_warning(world, chosen, "members_awaited")
+        });
+        assert_eq!(world.violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
+
+/// The founders form a new cluster while the survivors are off, and the survivors return twice.
+pub fn a_second_cluster_refuses_clients_or_warns_while_survivors_call() {
+    trellis_consensus::run_blocking_inline();
+    for is_alone in [true, false] {
+        let mut world = grown_cluster(1);
+        (0..world.hosts.len()).for_each(|host| world.kill(host, true, 0));
+        FOUNDERS.into_iter().for_each(|host| world.wipe(host));
+        if is_alone {
+            world.hosts[0].initial_members.clear();
+            world.start(0);
+        } else {
+            FOUNDERS.into_iter().for_each(|host| world.start(host));
+        }
+        let warns = |world: &World| has_warning(world, 0, "separate_clusters");
+        for _ in 0..2 {
+            wait_for(&mut world, |world| {
+                world.hosts[0].is_ready() && !warns(world)
+            });
+            assert!(accepts_put(&mut world, 0));
+            SURVIVORS.into_iter().for_each(|host| world.start(host));
+            if is_alone {
+                wait_for(&mut world, |world| {
+                    (world.hosts[0].status()).is_some_and(|status| !status.doors_open)
+                });
+            } else {
+                wait_for(&mut world, |world| warns(world));
+                assert!(accepts_put(&mut world, 0));
+            }
+            SURVIVORS
+                .into_iter()
+                .for_each(|host| world.kill(host, true, 0));
+        }
+        assert_eq!(world.violations, Vec::<String>::new());
+    }
 }
 
 /// The founders lose their disks and keep crashing, until the operator stops the survivors.
@@ -102,21 +214,8 @@ pub fn empty_founders_form_no_cluster_beside_survivors() {
         world.run_until(ROUND_MS, |_| false);
 
         for _ in 0..3 {
-            for host in FOUNDERS {
-                if world.random.random_bool(0.5) {
-                    world.kill(host, true, 0);
-                }
-                world.start(host);
-            }
-            let has_bound = world.run_until(ROUND_MS, |world| {
-                let mut founders = world.hosts[..FOUNDERS.len()].iter();
-                founders.any(|host| host.dir.identity.get().cluster.is_some())
-            });
-            let nodes = world.describe_nodes();
-            assert!(!has_bound, "seed {seed}, {fault:?}\n{nodes}");
-            let reason = world.hosts[0].status().and_then(|status| status.waits_for);
-            let names_recovery = reason.is_some_and(|text| text.contains("trellis recover"));
-            assert!(names_recovery, "seed {seed}, {fault:?}\n{nodes}");
+            let reason = restart_waiting_founders(&mut world, seed);
+            assert!(reason.contains("trellis recover"), "seed {seed}: {reason}");
         }
 
         for host in SURVIVORS {
@@ -181,12 +280,7 @@ pub fn of_nodes_that_first_ran_alone_only_one_accepts_puts() {
     world.start(2);
     wait_until_refusing(&mut world, &[0]);
     wait_for(&mut world, |world| {
-        world.hosts.iter().all(|host| {
-            host.status().is_some_and(|status| {
-                let mut warnings = status.assessment.warnings.iter();
-                warnings.any(|warning| warning.name == "separate_clusters")
-            })
-        })
+        (FOUNDERS.iter()).all(|host| has_warning(world, *host, "separate_clusters"))
     });
     assert_eq!(world.violations, Vec::<String>::new());
 }
