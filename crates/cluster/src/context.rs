@@ -364,6 +364,7 @@ impl ClusterContext {
             ancestors: ancestors.into_iter().map(encode_cluster_id).collect(),
             unstarted_data_ms: self.unstarted_data_ms(),
             is_sibling_probe: false,
+            lacks_members: false,
         }
     }
 

@@ -16,6 +16,7 @@ use crate::{
     AdminError, ClusterContext, FatalError, HOPS_MAX, Health, IdentityChange, Inspector, Status,
     admission::search::trust,
     assessment::guard,
+    bootstrap::replacement,
     election::handover::hand_over_before_stop,
     health::{checks, freshness, status},
     lifecycle::Stage,
@@ -104,6 +105,10 @@ impl ClusterHandle {
     /// `force`, it also refuses to remove a live voter if that leaves two voters, or a voter that
     /// the remaining ones are not healthy enough to do without.
     pub async fn remove_member(&self, name_or_id: &str, force: bool) -> Result<String, AdminError> {
+        if let Some(stored) = replacement::give_up(&self.0, name_or_id).await {
+            stored.map_err(|error| AdminError::retryable(error.to_string()))?;
+            return Ok(format!("{name_or_id} is no longer awaited"));
+        }
         // Send the ID if it is known, because by the time of a retry the name may refer to the
         // member's replacement.
         let membership = self.0.membership();

@@ -21,6 +21,9 @@ pub const HOPS_MAX: u32 = 3;
 /// How long a connection attempt may take, including the name resolution.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long an anonymous hello may take. It covers a new connection over a slow link.
+const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(2);
+
 const NO_RESPONSE: &str =
     "no response: the machine is down, the process is frozen, or packets are being dropped";
 
@@ -128,6 +131,16 @@ pub(crate) async fn hello(
         channel.check_responder(NodeId(reply.from));
     }
     Ok(reply)
+}
+
+/// Asks who runs at `address`. The call carries no secret, and changes nothing on either node.
+pub(crate) async fn anonymous_hello(
+    context: &ClusterContext,
+    address: &str,
+) -> Result<pb::HelloReply, CallError> {
+    let (peers, anyone) = (&context.admission.anonymous, NodeId::default());
+    let request = pb::HelloRequest::default();
+    hello(peers, anyone, address, ANONYMOUS_TIMEOUT, request).await
 }
 
 /// Forwards a request that has `hops_left` to the leader. `send` receives the hops that remain

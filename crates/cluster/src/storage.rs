@@ -40,7 +40,7 @@ pub struct IdentityRecord {
     /// Whether this node started a restored or recovered cluster alone, and still waits for the
     /// other initial members to join.
     pub awaits_initial_members: bool,
-    /// The other members of the cluster from which this node was recovered, while it waits.
+    /// The other members of the cluster from which this node was recovered that it still awaits.
     pub former_members: Vec<Member>,
     /// The cluster that this one replaced, if it was created by a restore or recovery.
     pub replaced_cluster: Option<ClusterId>,
@@ -65,8 +65,10 @@ pub enum IdentityChange {
     Name(String),
     /// Sets or clears the former address.
     FormerAddress(Option<String>),
-    /// Clears [`IdentityRecord::awaits_initial_members`] and [`IdentityRecord::former_members`].
+    /// Clears [`IdentityRecord::awaits_initial_members`].
     InitialMembersJoined,
+    /// Replaces [`IdentityRecord::former_members`].
+    FormerMembers(Vec<Member>),
     /// Sets [`IdentityRecord::has_run_without_peers`].
     RanWithoutPeers,
     /// Stores the secret and the known peers.

@@ -79,10 +79,8 @@ impl Identity for MemoryIdentity {
             IdentityChange::Unbind => record.cluster = None,
             IdentityChange::Name(name) => record.name = name,
             IdentityChange::FormerAddress(address) => record.former_address = address,
-            IdentityChange::InitialMembersJoined => {
-                record.awaits_initial_members = false;
-                record.former_members.clear();
-            }
+            IdentityChange::InitialMembersJoined => record.awaits_initial_members = false,
+            IdentityChange::FormerMembers(members) => record.former_members = members,
             IdentityChange::RanWithoutPeers => record.has_run_without_peers = true,
             IdentityChange::Admission(secret, known_peers) => {
                 record.secret = Some(secret);

@@ -37,7 +37,7 @@ pub struct StoredIdentity {
     /// Set after a restore or a recovery, while the cluster automatically admits its missing
     /// initial members.
     pub admits_initial_members: bool,
-    /// The other members of the cluster that a recovery has replaced, until that flag is cleared.
+    /// The other members of the cluster that a recovery has replaced, while they are awaited.
     pub former_members: Vec<Member>,
     /// The cluster that this node's cluster has replaced through a restore or a recovery.
     pub replaced_cluster: Option<ClusterId>,
@@ -267,11 +267,14 @@ impl IdentityStore {
 
     /// Records that all initial members have joined the restored or recovered cluster.
     pub fn stop_admitting_members(&self) -> io::Result<()> {
-        self.update(|identity| {
-            identity.admits_initial_members = false;
-            identity.former_members.clear();
-        })
-        .map(drop)
+        self.update(|identity| identity.admits_initial_members = false)
+            .map(drop)
+    }
+
+    /// Replaces [`StoredIdentity::former_members`].
+    pub fn set_former_members(&self, members: Vec<Member>) -> io::Result<()> {
+        self.update(|identity| identity.former_members = members)
+            .map(drop)
     }
 
     /// Sets [`StoredIdentity::has_run_without_peers`].

@@ -137,3 +137,24 @@ fn a_clone_does_not_disturb_a_single_node() {
         assert!(nodes.status(0)["forked"].is_null());
     }
 }
+
+#[test]
+fn a_recovered_node_awaits_its_former_members_until_they_are_removed() {
+    let mut nodes = Nodes::prepare(2, &trellis_binary().expect("the binary was built"));
+    nodes.list_initial_members = false;
+    let join = format!("--join={}", nodes.nodes[0].launch.peers);
+    nodes.launch(1).flags.push(join);
+    nodes.start_all();
+    let cluster = nodes.status(0)["cluster"].clone();
+    (0..2).for_each(|node| nodes.kill(node));
+    let give_up = format!("--give-up={}", cluster.as_str().expect("an ID"));
+    run_offline(&nodes, 0, &["recover", &give_up]);
+    nodes.start_node(0);
+    wait_for_status(&nodes, 0, "assessment", "still awaits trellis-1");
+
+    nodes.admin(0, &["member", "remove", "trellis-1"]);
+    wait_until("the warning to end", || {
+        let warnings = nodes.status(0)["assessment"]["warnings"].to_string();
+        (warnings == "[]").then_some(()).ok_or(warnings)
+    });
+}

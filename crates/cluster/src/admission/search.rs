@@ -19,15 +19,9 @@ use super::{
     table::{LocalView, Reply},
 };
 use crate::{
-    AdminError, ClusterContext,
-    bootstrap::replacement::awaited_members,
-    convert::decode_cluster_id,
-    membership::addresses,
-    peer_client::{self, CallError},
+    AdminError, ClusterContext, bootstrap::replacement::awaited_members,
+    convert::decode_cluster_id, membership::addresses, peer_client::anonymous_hello,
 };
-
-/// How long a node may take to respond. It covers a new connection over a slow link.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The least time between two hellos to one address, however many unknown nodes call.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -144,8 +138,11 @@ fn is_unused_pod(context: &ClusterContext, view: &LocalView, address: &str) -> b
 
 /// Admits the node at `address` and the members of its cluster, and returns the message for the
 /// operator.
-pub(crate) async fn trust(context: &ClusterContext, address: &str) -> Result<String, AdminError> {
-    let reply = hello(context, address).await.map_err(|error| {
+pub(crate) async fn trust(
+    context: &Arc<ClusterContext>,
+    address: &str,
+) -> Result<String, AdminError> {
+    let reply = anonymous_hello(context, address).await.map_err(|error| {
         AdminError::retryable(format!(
             "no node responds at {address}: {error}; expected a peer address (port 11301 by default)"
         ))
@@ -165,7 +162,7 @@ pub(crate) async fn trust(context: &ClusterContext, address: &str) -> Result<Str
     })?;
     // If this node and that member have both moved, neither knows where to call the other.
     if reply.cluster == context.cluster() {
-        addresses::adopt(context, reply.node, &advertised);
+        addresses::on_announced(context, reply.node, &advertised);
     }
     let view = local_view(context);
     *admission.named_at.lock() = time::now();
@@ -189,18 +186,11 @@ pub(crate) async fn trust(context: &ClusterContext, address: &str) -> Result<Str
 
 /// Returns `address` with its reply. An address without one is dialed again when it is needed.
 async fn identify(context: &ClusterContext, address: String) -> (String, Option<Reply>) {
-    let reply = hello(context, &address).await.ok().and_then(decode);
+    let reply = anonymous_hello(context, &address)
+        .await
+        .ok()
+        .and_then(decode);
     (address, reply)
-}
-
-/// Asks who runs at `address`. The call carries no secret, and changes nothing on either node.
-pub(crate) async fn hello(
-    context: &ClusterContext,
-    address: &str,
-) -> Result<pb::HelloReply, CallError> {
-    let peers = &context.admission.anonymous;
-    let request = pb::HelloRequest::default();
-    peer_client::hello(peers, NodeId::default(), address, HELLO_TIMEOUT, request).await
 }
 
 /// Returns `None` for a reply without a fingerprint, which can admit nobody.

@@ -30,7 +30,7 @@ pub(crate) struct AdmissionState {
     pub(crate) known: watch::Sender<BTreeMap<NodeId, KnownPeer>>,
     pub(super) table: Mutex<PeerTable>,
     /// Connections that carry no secret, for dialing addresses at which anything may respond.
-    pub(super) anonymous: Peers,
+    pub(crate) anonymous: Peers,
     pub(super) network: Arc<dyn Network>,
     /// The clusters of the unknown callers since the last search.
     pub(super) wanted: Mutex<BTreeSet<Option<ClusterId>>>,

@@ -13,13 +13,11 @@ use futures::future::join_all;
 use tokio::time::sleep;
 use tracing::{info, warn};
 use trellis_api::assessment::{Warning, WarningKind};
-use trellis_rpc::pb;
 use trellis_types::{NodeId, manual_link};
 
 use super::ancestry::Ancestry;
 use crate::{
-    ClusterContext, IdentityChange, convert, peer_client,
-    startup::{missing, requests::REQUEST_TIMEOUT},
+    ClusterContext, IdentityChange, convert, peer_client::anonymous_hello, startup::missing,
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,11 +96,8 @@ async fn compare_with_listed(context: &ClusterContext) -> bool {
 
 /// Returns the rank of the cluster at `address`, if an unrelated one answers there.
 async fn rank_at(context: &ClusterContext, address: &str) -> Option<Rank> {
-    let anyone = NodeId::default();
-    let request = pb::HelloRequest::default();
-    let call = peer_client::hello(&context.peers, anyone, address, REQUEST_TIMEOUT, request);
-    let reply = call.await.ok()?;
-    let own = Ancestry::from_request(&context.hello_request(anyone))?;
+    let reply = anonymous_hello(context, address).await.ok()?;
+    let own = Ancestry::from_request(&context.hello_request(NodeId::default()))?;
     let other = Ancestry::from_reply(&reply)?;
     // A cluster with the same jobs is a matter for `siblings` and `replacement`.
     if !reply.has_log || own.cluster == other.cluster || own.conflicts_with(&other) {

@@ -12,6 +12,7 @@
 
 use std::{
     collections::BTreeSet,
+    io,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -19,7 +20,7 @@ use std::{
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 use trellis_api::assessment::{Warning, WarningKind};
-use trellis_consensus::time;
+use trellis_consensus::{Member, time};
 use trellis_rpc::{ClusterId, pb};
 use trellis_types::manual_link;
 
@@ -46,6 +47,33 @@ pub(crate) fn awaited_members(context: &ClusterContext) -> Vec<&Seed> {
     (context.bootstrap.initial_members.iter().filter(is_missing)).collect()
 }
 
+/// The members that a recovery has dropped, and that have not returned. Those in `initial_members`
+/// are left to that setting, in which the operator may have changed their addresses.
+pub(crate) fn absent_former_members(context: &ClusterContext) -> Vec<Member> {
+    let members = context.membership().members;
+    let seeds = &context.bootstrap.initial_members;
+    let mut former = context.identity.get().former_members;
+    former.retain(|former| {
+        members.values().all(|member| member.name != former.name)
+            && seeds.iter().all(|seed| seed.name != former.name)
+    });
+    former
+}
+
+/// Whether this replacement cluster may still be smaller than the one that it replaced.
+pub(crate) fn lacks_members(context: &ClusterContext) -> bool {
+    context.membership().members.len() < 3 || context.identity.get().awaits_initial_members
+}
+
+/// Stops awaiting the former member `name`. Returns `None` if there is no such member.
+pub(crate) async fn give_up(context: &ClusterContext, name: &str) -> Option<io::Result<()>> {
+    let mut former = absent_former_members(context);
+    let is_named = |member: &mut Member| member.name == name || member.id.to_string() == name;
+    former.extract_if(.., is_named).last()?;
+    let change = IdentityChange::FormerMembers(former);
+    Some(context.update_identity(change).await)
+}
+
 /// Records an empty node that has called or answered, if this is a replacement cluster.
 pub(crate) fn note_waiting_node(context: &ClusterContext, name: &str, address: &str) {
     if !address.is_empty() && !context.ancestors().is_empty() {
@@ -58,7 +86,8 @@ pub(crate) fn note_waiting_node(context: &ClusterContext, name: &str, address: &
     }
 }
 
-/// Returns a warning while initial members are missing, or other empty nodes wait to join.
+/// Returns a warning while initial or former members are missing, or other empty nodes wait to
+/// join.
 pub(crate) fn warning(context: &ClusterContext) -> Option<Warning> {
     let members = context.membership().members;
     let waiting = context.waiting_nodes.lock().at(time::now()).into_iter();
@@ -66,6 +95,8 @@ pub(crate) fn warning(context: &ClusterContext) -> Option<Warning> {
     names.retain(|name| members.values().all(|member| member.name != *name));
     let awaited = awaited_members(context).into_iter();
     names.extend(awaited.map(|seed| seed.name.clone()));
+    let former = absent_former_members(context).into_iter();
+    names.extend(former.map(|member| member.name));
     let names = Vec::from_iter(names).join(", ");
     (!names.is_empty()).then(|| {
         Warning::new(
@@ -74,17 +105,17 @@ pub(crate) fn warning(context: &ClusterContext) -> Option<Warning> {
             format!(
                 "start each with an empty data directory; if it waits, `trellis status` on it names the command that \
                  adds it; one that serves may have the same jobs, which shows only if its peer TLS settings match: \
-                 back it up, stop it and run `trellis rebuild` on its directory; remove from initial_members those \
-                 that will not return ({})",
+                 back it up, stop it and run `trellis rebuild` on its directory; if one will not return, remove it \
+                 from initial_members, or if it is not listed there, run `trellis member remove NAME` on {} ({})",
+                context.name(),
                 manual_link("docs/operations/backup.md")
             ),
         )
     })
 }
 
-/// Waits until all initial members are voters, and a recovered cluster has its former size or three
-/// voters. It then records that none is awaited. Returns at once unless this node started a
-/// replacement cluster.
+/// Waits until all initial members are voters and all former members have returned, and then
+/// records that none is awaited. Returns at once unless this node started a replacement cluster.
 pub(crate) async fn await_initial_members(context: Arc<ClusterContext>) {
     while context.identity.get().awaits_initial_members {
         let membership = context.membership();
@@ -92,9 +123,14 @@ pub(crate) async fn await_initial_members(context: Arc<ClusterContext>) {
             let mut members = membership.members.values();
             members.any(|member| member.name == seed.name && membership.is_voter(member.id))
         };
-        let former_size = context.identity.get().former_members.len() + 1;
-        let has_regrown = membership.all_voters().len() >= former_size.min(3);
-        if has_regrown && context.bootstrap.initial_members.iter().all(is_voter) {
+        let former = absent_former_members(&context);
+        if former.len() < context.identity.get().former_members.len() {
+            // A member that has returned must not be awaited again after its removal.
+            let change = IdentityChange::FormerMembers(former);
+            if let Err(error) = context.update_identity(change).await {
+                warn!(%error, "cannot record which members are awaited");
+            }
+        } else if former.is_empty() && context.bootstrap.initial_members.iter().all(is_voter) {
             match context
                 .update_identity(IdentityChange::InitialMembersJoined)
                 .await

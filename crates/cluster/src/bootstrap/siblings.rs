@@ -7,13 +7,12 @@
 //! lists the other. See ADR 0038.
 
 use futures::future::join_all;
-use trellis_consensus::Member;
 use trellis_rpc::{Reachability, pb};
 use trellis_types::{NodeId, manual_link};
 
 use super::{
     ancestry::Ancestry,
-    replacement::{note_waiting_node, record_fork},
+    replacement::{absent_former_members, lacks_members, note_waiting_node, record_fork},
 };
 use crate::{
     ClusterContext, HelloError,
@@ -79,16 +78,9 @@ pub(crate) fn addresses_to_watch(context: &ClusterContext) -> Vec<String> {
         return Vec::new();
     }
     let mut addresses = configured_addresses(context);
-    let former = absent_former_members(context);
+    let former = absent_former_members(context).into_iter();
     addresses.extend(former.map(|member| member.address));
     addresses
-}
-
-/// Returns the members that a recovery has dropped, unless a member has the same name again.
-fn absent_former_members(context: &ClusterContext) -> impl Iterator<Item = Member> {
-    let members = context.membership().members;
-    let former = context.identity.get().former_members.into_iter();
-    former.filter(move |former| members.values().all(|member| member.name != former.name))
 }
 
 /// Returns the addresses to probe. A clone has the ancestors of its original, so it must not probe
@@ -105,9 +97,11 @@ fn configured_addresses(context: &ClusterContext) -> Vec<String> {
 /// Asks the node at `address` where its data comes from, and records a conflict.
 pub(crate) async fn probe(context: &ClusterContext, address: &str) -> Result<(), CallError> {
     let anyone = NodeId::default();
-    let former = absent_former_members(context).find(|member| member.address == address);
+    let former =
+        (absent_former_members(context).into_iter()).find(|member| member.address == address);
     let request = pb::HelloRequest {
         is_sibling_probe: true,
+        lacks_members: lacks_members(context),
         expected_member: former.as_ref().map(Into::into),
         ..context.hello_request(anyone)
     };
@@ -116,7 +110,7 @@ pub(crate) async fn probe(context: &ClusterContext, address: &str) -> Result<(),
     if let Some(other) = Ancestry::from_reply(&reply) {
         record_conflict(context, &other, address);
     }
-    if !reply.has_log {
+    if !reply.has_log && lacks_members(context) {
         note_waiting_node(context, &reply.name, address);
     }
     Ok(())

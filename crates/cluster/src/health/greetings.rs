@@ -93,12 +93,13 @@ fn targets(context: &ClusterContext) -> BTreeMap<Target, Duration> {
     let mut members = context.membership().members;
     let mut targets = BTreeMap::new();
     if is_participating {
-        // Until a restored cluster has grown, its former founders may be starting with empty disks.
-        let interval = match members.len() {
-            ..3 => SILENT_INTERVAL,
-            _ => SIBLING_INTERVAL,
-        };
         for address in siblings::addresses_to_watch(context) {
+            // A former founder may be starting there with an empty disk.
+            let interval = if replacement::lacks_members(context) {
+                SILENT_INTERVAL
+            } else {
+                SIBLING_INTERVAL
+            };
             let is_there = |member: &Member| contacts.with(member.id).stores();
             let mut at_address = members.values().filter(|member| member.address == address);
             if !at_address.any(is_there) {

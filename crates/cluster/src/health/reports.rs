@@ -81,8 +81,6 @@ pub(crate) async fn report_periodically(context: Arc<ClusterContext>, consensus:
         } else if let Some(leader) = context.followed_leader() {
             send_report(&context, leader, own_report).await;
         }
-        // The calls of another cluster may have ended.
-        context.update_client_block();
         freshness::track_leader(&context, &consensus);
         writes::track_peers(&context, &current::get(&context));
     }

@@ -6,7 +6,7 @@ use tracing::info;
 use trellis_consensus::Member;
 use trellis_types::NodeId;
 
-use crate::{ClusterContext, admission::search::hello};
+use crate::{ClusterContext, peer_client::anonymous_hello};
 
 /// Returns the members, each with the address that it has announced last.
 pub(crate) fn current_members(context: &ClusterContext) -> BTreeMap<NodeId, Member> {
@@ -34,14 +34,13 @@ pub(crate) fn on_announced(context: &Arc<ClusterContext>, node: NodeId, address:
     // The caller must not wait for an address that drops packets.
     let (context, address) = (context.clone(), address.to_owned());
     tokio::spawn(async move {
-        if (hello(&context, &address).await).is_ok_and(|reply| reply.from == node.0) {
+        if (anonymous_hello(&context, &address).await).is_ok_and(|reply| reply.from == node.0) {
             adopt(&context, node, &address);
         }
     });
 }
 
-/// Uses `address` for `node` without a check, if that is a member.
-pub(crate) fn adopt(context: &ClusterContext, node: NodeId, address: &str) {
+fn adopt(context: &ClusterContext, node: NodeId, address: &str) {
     let consensus = context.consensus.get();
     if consensus.is_some_and(|consensus| consensus.on_address_announced(node, address)) {
         let name = context.name_of(node);

@@ -24,11 +24,13 @@ use super::{
 };
 use crate::{
     AdminError, ClusterContext,
-    admission::search::{hello, trust},
+    admission::search::trust,
     assessment::{current, verdict::check_removal_leaves_majority},
     convert,
     health::{contact::Contacts, greetings::greet},
-    peer_client::{self, CallError, ForwardError, describe_rpc_error, forward_to_leader},
+    peer_client::{
+        self, CallError, ForwardError, anonymous_hello, describe_rpc_error, forward_to_leader,
+    },
     timeouts::{CHANGE_TIMEOUT, DRAIN_WAIT, TRANSFER_RETRY_DELAY, TRANSFER_TIMEOUT},
 };
 
@@ -181,7 +183,7 @@ async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
         .cluster()
         .ok_or_else(|| AdminError::retryable("this node is not bound to a cluster"))?;
     let describe = |error| invitation_error(context, address, error);
-    let invitee = hello(context, address).await.map_err(describe)?;
+    let invitee = anonymous_hello(context, address).await.map_err(describe)?;
     // A node with a log refuses the invitation, with a better reason.
     if !invitee.has_log {
         let candidate = Member {
@@ -244,7 +246,7 @@ async fn check_advertised_address(
     candidate: &Member,
 ) -> Result<(), AdminError> {
     let Member { id, name, address } = candidate;
-    let finding = match hello(context, address).await {
+    let finding = match anonymous_hello(context, address).await {
         Ok(reply) if reply.from == id.0 => return Ok(()),
         Ok(reply) => format!(
             "another node, {} ({}), responds",

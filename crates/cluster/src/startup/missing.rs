@@ -8,16 +8,17 @@
 //! nothing, a lone node refuses clients, and a larger cluster warns. An empty node may still join.
 //! See ADR 0055.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use tokio::time::sleep;
 use tracing::error;
 use trellis_consensus::time;
 use trellis_rpc::pb;
 use trellis_types::{NodeId, manual_link, shell_word};
 
-use super::{calls::Call, requests::REQUEST_TIMEOUT};
-use crate::{ClusterContext, bootstrap::siblings, convert, peer_client};
+use super::calls::Call;
+use crate::{ClusterContext, bootstrap::siblings, convert, peer_client::anonymous_hello};
 
 /// How long an empty node listens before it founds a cluster. This spans several Raft heartbeats.
 const LISTEN_TIME: Duration = Duration::from_millis(400);
@@ -81,7 +82,7 @@ pub(crate) fn founding_obstacle(context: &ClusterContext) -> Option<String> {
 }
 
 /// Records a hello in which a node of another cluster calls for this one.
-pub(crate) fn on_hello(context: &ClusterContext, request: &pb::HelloRequest) {
+pub(crate) fn on_hello(context: &Arc<ClusterContext>, request: &pb::HelloRequest) {
     // A clone has the node IDs of its original. A member that has lost its disk has a new one.
     let member = (request.expected_member.as_ref())
         .filter(|member| member.name == context.name() && member.id != context.id().0);
@@ -90,7 +91,7 @@ pub(crate) fn on_hello(context: &ClusterContext, request: &pb::HelloRequest) {
         member.is_some_and(|member| is_from_unrelated_cluster(context, request, member))
     } else {
         // A restored cluster does not know its former members, but probes the nodes that it lists.
-        member.is_some() || request.is_sibling_probe
+        member.is_some() || request.lacks_members
     };
     if !counts {
         return;
@@ -98,7 +99,7 @@ pub(crate) fn on_hello(context: &ClusterContext, request: &pb::HelloRequest) {
     let call = Call {
         name: request.name.clone(),
         address: request.address.clone(),
-        has_majority: request.serving_ms > 0 || request.is_sibling_probe,
+        has_majority: request.serving_ms > 0 || request.unstarted_data_ms.is_some(),
         displaced: member.filter(|_| has_log).map(|member| NodeId(member.id)),
     };
     let was_refusing = client_refusal(context).is_some();
@@ -106,7 +107,15 @@ pub(crate) fn on_hello(context: &ClusterContext, request: &pb::HelloRequest) {
     if !was_refusing && let Some(why) = client_refusal(context) {
         error!(why, "refusing all clients");
         context.update_client_block();
+        tokio::spawn(unblock_when_calls_end(context.clone()));
     }
+}
+
+async fn unblock_when_calls_end(context: Arc<ClusterContext>) {
+    while client_refusal(&context).is_some() {
+        sleep(LISTEN_POLL_INTERVAL).await;
+    }
+    context.update_client_block();
 }
 
 /// A cluster with the same jobs must not make this node refuse the clients that it already serves.
@@ -133,11 +142,8 @@ fn is_from_unrelated_cluster(
 /// Asks the other pods of a StatefulSet whether their cluster has a member with this node's name.
 /// Their own hellos may not arrive, because DNS can still give them the address of its former pod.
 pub(crate) async fn ask_numbered_peers(context: &ClusterContext) {
-    let calls = context.numbered_peers.iter().map(|address| {
-        let request = pb::HelloRequest::default();
-        let anyone = NodeId::default();
-        peer_client::hello(&context.peers, anyone, address, REQUEST_TIMEOUT, request)
-    });
+    let pods = context.numbered_peers.iter();
+    let calls = pods.map(|address| anonymous_hello(context, address));
     for reply in join_all(calls).await.into_iter().flatten() {
         let call = Call {
             name: reply.name.clone(),

@@ -7,11 +7,8 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 use tracing::warn;
-use trellis_rpc::pb;
-use trellis_types::NodeId;
 
-use super::requests::REQUEST_TIMEOUT;
-use crate::{ClusterContext, peer_client};
+use crate::{ClusterContext, peer_client::anonymous_hello};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -38,10 +35,7 @@ pub(crate) async fn check_advertised_port(context: Arc<ClusterContext>) {
 }
 
 async fn answers_at_own_address(context: &ClusterContext) -> bool {
-    let anyone = NodeId::default();
-    let request = pb::HelloRequest::default();
-    let address = &context.address;
-    let call = peer_client::hello(&context.peers, anyone, address, REQUEST_TIMEOUT, request);
+    let call = anonymous_hello(context, &context.address);
     call.await.is_ok_and(|reply| reply.from == context.id().0)
 }
 
