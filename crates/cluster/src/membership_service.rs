@@ -101,7 +101,9 @@ impl MembershipService {
             }
         }
         let last_log = context.consensus.get().and_then(Consensus::last_log);
-        let membership = context.membership();
+        // Members that have all moved find each other through one that they both reach.
+        let mut membership = context.membership();
+        membership.members = addresses::current_members(context);
         Ok(Response::new(pb::HelloReply {
             from: context.id().0,
             name: context.name().to_owned(),

@@ -18,7 +18,7 @@ use std::{
 use futures::future::join_all;
 use tokio::time::sleep;
 use tracing::{info, warn};
-use trellis_consensus::{Consensus, Member, time};
+use trellis_consensus::{Consensus, time};
 use trellis_queue::Setting;
 use trellis_types::NodeId;
 
@@ -128,11 +128,7 @@ async fn handshake(
             .store(claim == IdClaim::Free, Ordering::Relaxed);
         // Earlier responses only supply more addresses. The decision uses a single round, because a
         // peer that had no leader earlier may have one now.
-        let listed = responses.values().map(|response| &response.membership);
-        let members: Vec<Member> = listed
-            .flat_map(|membership| membership.members.values().cloned())
-            .collect();
-        let (latest, failures) = hello_round(context, &local, &members, extra_addresses).await;
+        let (latest, failures) = hello_round(context, &responses, extra_addresses).await;
         responses = latest;
         let not_a_member = !context.has_log() && is_not_a_member(&local, &responses);
         let decision = decide_hello(&local, &responses);
@@ -192,12 +188,12 @@ fn local_progress(context: &ClusterContext, consensus: &Consensus) -> Option<Loc
     })
 }
 
-/// Sends one hello to each other member, configured address and extra address. `members` are those
-/// that peers have listed. Returns the responses, and a message for each failure.
+/// Sends one hello to each other member, configured address and extra address. A member is also
+/// called where an `earlier` response lists it. Returns the responses, and a message for each
+/// failure.
 async fn hello_round(
     context: &ClusterContext,
-    local: &LocalProgress,
-    members: &[Member],
+    earlier: &BTreeMap<NodeId, HelloResponse>,
     extra_addresses: &[String],
 ) -> (BTreeMap<NodeId, HelloResponse>, Vec<String>) {
     let mut targets: BTreeMap<String, NodeId> = BTreeMap::new();
@@ -207,8 +203,11 @@ async fn hello_round(
     }
     // Without a leader, no membership records the address to which a member has moved.
     let current = current_members(context);
-    let members = members.iter().chain(current.values());
-    for member in members.filter(|member| member.id != local.id) {
+    let listed = earlier
+        .values()
+        .map(|response| &response.membership.members);
+    let members = listed.chain([&current]).flat_map(BTreeMap::values);
+    for member in members.filter(|member| member.id != context.id()) {
         targets.insert(member.address.clone(), member.id);
     }
     let calls = targets.iter().map(async |(address, id)| {
@@ -232,10 +231,11 @@ pub(crate) async fn watch_feature_level(context: Arc<ClusterContext>, consensus:
     context.stop(consensus.wait_for_unsupported_level().await.into());
 }
 
-/// While the node has no leader, periodically asks its peers whether it has been removed or
+/// While the node has no leader, periodically announces it to its peers, and asks them whether it has been removed or
 /// superseded by another process. If so, it stops the node and returns. A node that still has no
 /// log entry tries to join its cluster instead.
 pub(crate) async fn watch_for_removal(context: Arc<ClusterContext>, consensus: Consensus) {
+    let mut responses = BTreeMap::new();
     loop {
         sleep(REMOVAL_CHECK_INTERVAL).await;
         if context.active_leader().is_some() {
@@ -248,7 +248,7 @@ pub(crate) async fn watch_for_removal(context: Arc<ClusterContext>, consensus: C
         let Some(local) = local_progress(&context, &consensus) else {
             continue;
         };
-        let (responses, _) = hello_round(&context, &local, &[], &[]).await;
+        (responses, _) = hello_round(&context, &responses, &[]).await;
         // Raft is running, so the term and index may advance during the round and cannot be
         // compared. The epoch is read again: it is on disk before any peer learns of it.
         let local = LocalProgress {

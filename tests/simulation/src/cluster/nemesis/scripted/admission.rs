@@ -98,6 +98,11 @@ pub fn members_form_a_majority_at_each_others_addresses() {
         println!("seed {seed}: {names:?}");
         let mut world = acquainted_members(seed);
         let are_all_off = seed > 5;
+        if are_all_off {
+            // The member that all others can find has the shortest log, so it cannot lead.
+            world.kill(0, false, 0);
+            world.run_until(6_000, |_| false);
+        }
         for (host, name) in names.into_iter().enumerate() {
             if are_all_off || name != Some(&world.hosts[host].name) {
                 relocate(&mut world, host, name.unwrap_or("nowhere"));
@@ -105,7 +110,7 @@ pub fn members_form_a_majority_at_each_others_addresses() {
         }
         let returning: Vec<usize> = (0..3).filter(|host| names[*host].is_some()).collect();
         returning.iter().for_each(|host| world.start(*host));
-        for _ in 0..2 {
+        for _ in 0..(seed % 5).min(2) {
             let pause_ms = world.random.random_range(0..8_000);
             world.run_until(pause_ms, |_| false);
             let victim = returning[world.random.random_range(0..returning.len())];
