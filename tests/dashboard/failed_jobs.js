@@ -184,9 +184,9 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
       await button(page, 'Save 1 change').click();
       await button(page, 'No changes').waitFor();
       assert.equal((await callApi('GET', '/queues/f-aged')).settings.failed_history_s, 604_800);
-      await page.getByLabel('Keep failed jobs for').fill('');
+      await page.getByLabel('Keep failed jobs for').fill('3 d');
       await button(page, 'Save 1 change').click();
-      await page.getByText('deletes failed jobs older than 2 d').waitFor();
+      await page.getByText('deletes failed jobs older than 3 d').waitFor();
       await button(page, 'Cancel').click();
 
       await callApi('PATCH', '/queues/f-aged', { history_s: null });

@@ -67,7 +67,7 @@ browserTest('an empty cluster shows a first command, and that command works', as
   assert.equal((await callApi('GET', '/queues/example')).settings.exhausted, 'bury');
 });
 
-browserTest('a new queue drops no jobs, also where failed jobs cannot have their own period', async () => {
+browserTest('a new queue drops no jobs, and gives its failed jobs no period', async () => {
   const create = async (/** @type {string} */ name, /** @type {string} */ policy) => {
     await visit('queues');
     await button('New queue').click();
@@ -80,7 +80,7 @@ browserTest('a new queue drops no jobs, also where failed jobs cannot have their
     return [settings.exhausted, settings.max_retries, settings.failed_history_s];
   };
   assert.deepEqual(await create('made-1', 'retries'), ['bury', 3, undefined]);
-  assert.deepEqual(await create('made-2', 'tube'), ['bury', null, 604_800]);
+  assert.deepEqual(await create('made-2', 'tube'), ['bury', null, undefined]);
 });
 
 // Contains every kind of character that is valid in a tube name.

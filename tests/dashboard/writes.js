@@ -175,9 +175,8 @@ const CASES = {
     given: [queue({ max_retries: 0, exhausted: 'drop', history_s: 3_600 }), finished('fail')],
     at: 'queues/NAME/search?state=dropped',
     steps: ['Send the dropped matches again…'],
-    confirm: 'Resend 1 job',
+    ...bulk('Resend', 'Resent', 1),
     state: ready,
-    lost: { says: /Resent an unknown number of jobs/, state: 1 },
     other: { does: call('PATCH', '/queues/NAME', { closed: true }), says: /Queue is closed/, state: 0 },
   },
   'retry dead letters': {
