@@ -342,9 +342,9 @@ fn a_progress_file_hides_no_jobs_of_another_source_or_from_a_new_target() {
     other.ok("queues send q 3");
     other.ok("queues send q 4");
     fs::write(other.path("progress"), moved).expect("a file");
-    for flags in ["", "--dry-run"] {
+    for flags in ["", " --dry-run"] {
         other
-            .run(&format!("{to_other} {flags}"), "")
+            .run(&format!("{to_other}{flags}"), "")
             .expect_exit(64, "is another cluster");
     }
     other.ok(&format!(

@@ -124,7 +124,8 @@ fn offer_to_delete_runs(
     } else {
         let deletion = Deletion::prepare(client, name.clone(), confirm)?;
         // The schedule is deleted either way, so a missing terminal only declines the offer.
-        runs.runs_deleted = accepts_risk(&summary, "delete these runs", confirm).unwrap_or(false);
+        let answer = accepts_risk(&summary, "delete these runs", confirm);
+        runs.runs_deleted = answer.unwrap_or(confirm.yes);
         if runs.runs_deleted {
             deletion.execute(client, confirm)?;
         }
