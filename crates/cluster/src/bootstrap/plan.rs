@@ -138,7 +138,8 @@ impl BootstrapConfig {
         }
         if !self.join.is_empty() {
             return BootstrapStep::Wait(format!(
-                "no node of an existing cluster responds at {}{}",
+                "no node of an existing cluster responds at {}{}; start that cluster, or set `join` to a running \
+                 member and restart this node",
                 self.join.join(", "),
                 format_failures(round)
             ));

@@ -103,11 +103,10 @@ pub(crate) fn warning(context: &ClusterContext) -> Option<Warning> {
             WarningKind::MembersAwaited,
             format!("this restored or recovered cluster still awaits {names}"),
             format!(
-                "start each with an empty data directory; if it waits, `trellis status` on it names the command that \
-                 adds it; one that serves may have the same jobs, which shows only if its peer TLS settings match: \
-                 back it up, stop it and run `trellis rebuild` on its directory; if one will not return, remove it \
-                 from initial_members, or if it is not listed there, run `trellis member remove NAME` on {} ({})",
-                context.name(),
+                "start each with an empty data directory; if it waits, `trellis status` on it says what to do; one \
+                 that serves may have the same jobs, which shows only if its peer TLS settings match: back it up, \
+                 stop it and run `trellis rebuild` on its directory; if one will not return, stop it, and remove it \
+                 from initial_members or else run `trellis member remove NAME` on the recovered node ({})",
                 manual_link("docs/operations/backup.md")
             ),
         )

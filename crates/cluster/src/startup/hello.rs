@@ -315,7 +315,8 @@ pub(crate) fn decide_hello(
         .collect();
     HelloDecision::Wait(if with_leader.is_empty() {
         format!(
-            "no majority has responded: waiting for {}",
+            "no majority has responded: waiting for {}; if one runs at a new address, run `trellis member trust \
+             HOST:PORT` on this node",
             missing.join(", ")
         )
     } else {

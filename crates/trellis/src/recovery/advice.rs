@@ -101,7 +101,7 @@ pub(crate) fn complete_cluster(name: &str, args: &ServeArgs) -> String {
          1. start {name} with its service, or with `{}`\n\
          2. start the other nodes with empty directories; once {name} is ready, `{}` empties that of a stopped node\n\
          3. repeat `trellis member list` until it shows all your nodes as voters; a node that initial_members does not \
-         list waits for `trellis member add HOST:PORT`, and `trellis status` on it names the commands\n\
+         list waits for `trellis member add HOST:PORT`, and `trellis status` on it says what to do\n\
          4. if you use webhooks or schedules, run `trellis outgoing resume`\n",
         command("serve", args),
         command("rebuild --data-dir DIR", &others),
