@@ -83,7 +83,11 @@ fn recovery_does_not_take_an_unreadable_copy_for_a_missing_one() {
         outcome.stderr.contains("needs the permission read:mails"),
         "{outcome:?}"
     );
-    assert_eq!(fs::read_to_string(progress).expect("a file"), records);
+    // The import only adds the target's cluster to the file.
+    let stored = fs::read_to_string(progress).expect("a file");
+    let lines = stored.split_inclusive('\n');
+    let of_jobs: String = lines.filter(|line| !line.starts_with("cluster ")).collect();
+    assert_eq!(of_jobs, records);
     for client in &mut clients {
         let stats = client.statistics(&Request::StatsTube(tube("mails")));
         assert_eq!(stats.expect("the tube")["current-jobs-ready"], "1");
