@@ -231,9 +231,9 @@ pub(crate) async fn watch_feature_level(context: Arc<ClusterContext>, consensus:
     context.stop(consensus.wait_for_unsupported_level().await.into());
 }
 
-/// While the node has no leader, periodically announces it to its peers, and asks them whether it has been removed or
-/// superseded by another process. If so, it stops the node and returns. A node that still has no
-/// log entry tries to join its cluster instead.
+/// While the node has no leader, periodically announces it to its peers, and asks them whether it
+/// has been removed or superseded by another process. If so, it stops the node and returns. A node
+/// that still has no log entry tries to join its cluster instead.
 pub(crate) async fn watch_for_removal(context: Arc<ClusterContext>, consensus: Consensus) {
     let mut responses = BTreeMap::new();
     loop {
