@@ -67,8 +67,8 @@ pub enum IdentityChange {
     FormerAddress(Option<String>),
     /// Clears [`IdentityRecord::awaits_initial_members`].
     InitialMembersJoined,
-    /// Replaces [`IdentityRecord::former_members`].
-    FormerMembers(Vec<Member>),
+    /// Removes this name from [`IdentityRecord::former_members`].
+    ForgetFormerMember(String),
     /// Sets [`IdentityRecord::has_run_without_peers`].
     RanWithoutPeers,
     /// Stores the secret and the known peers.

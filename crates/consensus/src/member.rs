@@ -55,6 +55,11 @@ impl Membership {
         self.voters.iter().any(|node_set| node_set.contains(&node))
     }
 
+    /// Returns whether a voter or learner has this name.
+    pub fn has_name(&self, name: &str) -> bool {
+        self.members.values().any(|member| member.name == name)
+    }
+
     /// Returns the union of the sets of voters.
     pub fn all_voters(&self) -> BTreeSet<NodeId> {
         self.voters.iter().flatten().copied().collect()

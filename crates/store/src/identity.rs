@@ -271,9 +271,9 @@ impl IdentityStore {
             .map(drop)
     }
 
-    /// Replaces [`StoredIdentity::former_members`].
-    pub fn set_former_members(&self, members: Vec<Member>) -> io::Result<()> {
-        self.update(|identity| identity.former_members = members)
+    /// Removes `name` from [`StoredIdentity::former_members`].
+    pub fn forget_former_member(&self, name: &str) -> io::Result<()> {
+        self.update(|identity| identity.former_members.retain(|member| member.name != name))
             .map(drop)
     }
 

@@ -219,7 +219,8 @@ fn local_view(context: &ClusterContext) -> LocalView {
     if context.rejoin || !members.contains_key(&context.id()) {
         configured.extend(context.bootstrap.addresses());
     } else {
-        // Any other address may be that of a member which has left it.
+        // Any other address may be that of a member which has left it. Until a member has been
+        // removed, a listed node that is missing cannot be a former one.
         let awaited = awaited_members(context);
         let seeds = context.bootstrap.initial_members.iter().filter(|seed| {
             let is_member = members.values().any(|member| member.name == seed.name);

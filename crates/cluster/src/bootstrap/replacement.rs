@@ -42,20 +42,19 @@ pub(crate) fn awaited_members(context: &ClusterContext) -> Vec<&Seed> {
     if !context.identity.get().awaits_initial_members {
         return Vec::new();
     }
-    let members = context.membership().members;
-    let is_missing = |seed: &&Seed| members.values().all(|member| member.name != seed.name);
+    let membership = context.membership();
+    let is_missing = |seed: &&Seed| !membership.has_name(&seed.name);
     (context.bootstrap.initial_members.iter().filter(is_missing)).collect()
 }
 
 /// The members that a recovery has dropped, and that have not returned. Those in `initial_members`
 /// are left to that setting, in which the operator may have changed their addresses.
 pub(crate) fn absent_former_members(context: &ClusterContext) -> Vec<Member> {
-    let members = context.membership().members;
+    let membership = context.membership();
     let seeds = &context.bootstrap.initial_members;
     let mut former = context.identity.get().former_members;
     former.retain(|former| {
-        members.values().all(|member| member.name != former.name)
-            && seeds.iter().all(|seed| seed.name != former.name)
+        !membership.has_name(&former.name) && seeds.iter().all(|seed| seed.name != former.name)
     });
     former
 }
@@ -67,10 +66,9 @@ pub(crate) fn lacks_members(context: &ClusterContext) -> bool {
 
 /// Stops awaiting the former member `name`. Returns `None` if there is no such member.
 pub(crate) async fn give_up(context: &ClusterContext, name: &str) -> Option<io::Result<()>> {
-    let mut former = absent_former_members(context);
-    let is_named = |member: &mut Member| member.name == name || member.id.to_string() == name;
-    former.extract_if(.., is_named).last()?;
-    let change = IdentityChange::FormerMembers(former);
+    let mut former = absent_former_members(context).into_iter();
+    let member = former.find(|member| member.name == name || member.id.to_string() == name)?;
+    let change = IdentityChange::ForgetFormerMember(member.name);
     Some(context.update_identity(change).await)
 }
 
@@ -89,10 +87,10 @@ pub(crate) fn note_waiting_node(context: &ClusterContext, name: &str, address: &
 /// Returns a warning while initial or former members are missing, or other empty nodes wait to
 /// join.
 pub(crate) fn warning(context: &ClusterContext) -> Option<Warning> {
-    let members = context.membership().members;
+    let membership = context.membership();
     let waiting = context.waiting_nodes.lock().at(time::now()).into_iter();
     let mut names: BTreeSet<String> = waiting.map(|call| call.name).collect();
-    names.retain(|name| members.values().all(|member| member.name != *name));
+    names.retain(|name| !membership.has_name(name));
     let awaited = awaited_members(context).into_iter();
     names.extend(awaited.map(|seed| seed.name.clone()));
     let former = absent_former_members(context).into_iter();
@@ -122,14 +120,15 @@ pub(crate) async fn await_initial_members(context: Arc<ClusterContext>) {
             let mut members = membership.members.values();
             members.any(|member| member.name == seed.name && membership.is_voter(member.id))
         };
-        let former = absent_former_members(&context);
-        if former.len() < context.identity.get().former_members.len() {
+        let absent = absent_former_members(&context);
+        let mut former = context.identity.get().former_members.into_iter();
+        if let Some(returned) = former.find(|member| !absent.contains(member)) {
             // A member that has returned must not be awaited again after its removal.
-            let change = IdentityChange::FormerMembers(former);
+            let change = IdentityChange::ForgetFormerMember(returned.name);
             if let Err(error) = context.update_identity(change).await {
                 warn!(%error, "cannot record which members are awaited");
             }
-        } else if former.is_empty() && context.bootstrap.initial_members.iter().all(is_voter) {
+        } else if absent.is_empty() && context.bootstrap.initial_members.iter().all(is_voter) {
             match context
                 .update_identity(IdentityChange::InitialMembersJoined)
                 .await

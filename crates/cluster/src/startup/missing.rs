@@ -32,7 +32,7 @@ pub(crate) const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What a node does while another cluster calls for it.
 enum Response {
-    FoundNothing(Vec<Call>),
+    RefuseToFound(Vec<Call>),
     RefuseClients(Call),
     Warn(Call),
 }
@@ -40,7 +40,7 @@ enum Response {
 /// Applies the rule to a node whose log lists `member_count` members.
 fn decide(member_count: usize, calls: Vec<Call>) -> Option<Response> {
     if member_count == 0 {
-        return (!calls.is_empty()).then_some(Response::FoundNothing(calls));
+        return (!calls.is_empty()).then_some(Response::RefuseToFound(calls));
     }
     let call = calls.into_iter().find(|call| call.displaced.is_some())?;
     Some(match member_count {
@@ -161,7 +161,7 @@ pub(crate) async fn ask_numbered_peers(context: &ClusterContext) {
 
 /// Returns the message for the operator while this node is empty, and another cluster calls for it.
 pub(crate) fn survivor_obstacle(context: &ClusterContext) -> Option<String> {
-    let Response::FoundNothing(calls) = response(context)? else {
+    let Response::RefuseToFound(calls) = response(context)? else {
         return None;
     };
     let name = context.name();
@@ -206,7 +206,7 @@ pub(crate) fn client_refusal(context: &ClusterContext) -> Option<String> {
 pub(crate) fn warning_cause(context: &ClusterContext) -> Option<String> {
     match response(context)? {
         Response::Warn(call) => Some(describe_displacement(context, &call)),
-        Response::FoundNothing(_) | Response::RefuseClients(_) => None,
+        Response::RefuseToFound(_) | Response::RefuseClients(_) => None,
     }
 }
 

@@ -57,7 +57,7 @@ impl Identity for DiskIdentity {
             IdentityChange::Name(name) => self.0.set_name(&name)?,
             IdentityChange::FormerAddress(address) => self.0.set_former_address(address)?,
             IdentityChange::InitialMembersJoined => self.0.stop_admitting_members()?,
-            IdentityChange::FormerMembers(members) => self.0.set_former_members(members)?,
+            IdentityChange::ForgetFormerMember(name) => self.0.forget_former_member(&name)?,
             IdentityChange::RanWithoutPeers => self.0.record_run_without_peers()?,
             IdentityChange::Admission(secret, peers) => self.0.set_admission(secret, peers)?,
         }
