@@ -60,26 +60,26 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
 
   browserTest('a retry counts all pages, asks about unchecked jobs, and survives a lost response', async (page) => {
     await callApi('PUT', '/queues/f-bare', CONVERTED);
-    await giveUp('f-bare', 'no framework ID', 'broken');
-    // A real second page would take 2,000 jobs.
+    for (const body of ['no framework ID', 'none either']) await giveUp('f-bare', body, 'broken');
     let isLost = false;
     await page.route('**/failed-jobs/retry', async (route) => {
-      const { cursor, dry_run: isDry } = route.request().postDataJSON();
-      const json = await (await route.fetch()).json();
-      if (isDry || isLost) return route.fulfill({ json: cursor ? json : { ...json, unchecked: 0, next: json.start } });
+      // Without a limit, a second page would take 2,000 jobs.
+      const postData = { ...route.request().postDataJSON(), limit: 1 };
+      if (postData.dry_run || isLost) return route.continue({ postData });
       isLost = true;
+      await route.fetch({ postData });
       return route.abort();
     });
     await page.goto(`${nodes[0]}/#/queues/f-bare/messages?state=failed&period_s=3600`);
     await button(page, 'Retry…').click();
-    await page.getByText(/1 job may have run again already.*ID/).waitFor();
+    await page.getByText(/2 jobs may have run again already.*ID/).waitFor();
     assert.ok(await button(page, 'Retry').isDisabled());
     await page.getByLabel('Retry anyway').check();
-    await button(page, 'Retry 1 job').click();
+    await button(page, 'Retry 2 jobs').click();
     await button(page, 'Continue').click();
     await button(page, 'Close').click();
     await page.getByText('No matching failed jobs.').waitFor();
-    assert.deepEqual(await counts('f-bare'), { ready: 1, failed: 0 });
+    assert.deepEqual(await counts('f-bare'), { ready: 2, failed: 0 });
   });
 
   browserTest(

@@ -55,23 +55,30 @@ browserTest('one node shows and retries the failures of both shards', async (pag
   await page.locator('section', { hasText: 'Shard 1' }).getByText('shop-far*').waitFor();
 });
 
-browserTest('data disappears when its queue is deleted, or its token is revoked', async (page) => {
-  const id = await signInAsTeam(page);
-  await callApi('PUT', '/queues/shop-brief', {});
-  await visit(page, 'queues/shop-brief');
-  await shows(page, 'ready to run');
-  await callApi('DELETE', '/queues/shop-brief');
-  await shows(page, 'Queue not found');
-  assert.equal(await page.locator('.tile').count(), 0);
-  await visit(page, 'cluster');
-  await shows(page, 'Only a token that may read all queues');
-  await visit(page, 'queues/shop-far/messages');
-  await button(page, 'Delete…').click();
-  await shows(page, 'Type shop-far to confirm');
-  await callApi('DELETE', `/tokens/${id}`);
-  await page.getByLabel('API token').waitFor();
-  assert.doesNotMatch(await page.locator('body').innerText(), /shop-|msg_/);
-});
+browserTest(
+  'data disappears when its queue is deleted, or its token is revoked while refreshing is off',
+  async (page) => {
+    const id = await signInAsTeam(page);
+    await callApi('PUT', '/queues/shop-brief', {});
+    await visit(page, 'queues/shop-brief');
+    await shows(page, 'ready to run');
+    await callApi('DELETE', '/queues/shop-brief');
+    await shows(page, 'Queue not found');
+    assert.equal(await page.locator('.tile').count(), 0);
+    await visit(page, 'cluster');
+    await shows(page, 'Only a token that may read all queues');
+    await visit(page, 'schedules');
+    await shows(page, 'can see the schedules');
+    assert.equal(await button(page, 'New schedule').count(), 0);
+    await visit(page, 'queues/shop-far/messages');
+    await button(page, 'Live').click();
+    await button(page, 'Delete…').click();
+    await shows(page, 'Type shop-far to confirm');
+    await callApi('DELETE', `/tokens/${id}`);
+    await page.getByLabel('API token').waitFor();
+    assert.doesNotMatch(await page.locator('body').innerText(), /shop-|msg_/);
+  },
+);
 
 browserTest('a bulk action continues after a failover, and moves each counted job once', async (page) => {
   // A smaller selection would take only one request.
@@ -106,12 +113,17 @@ browserTest('a team’s page is not live while its shard has no majority, or its
   await visit(page, 'queues/shop-far');
   await shows(page, 'ready to run');
   await header(page, /Live/);
+  await callApi('POST', '/outgoing/pause');
+  const operator = await page.context().browser()?.newPage();
+  assert.ok(operator);
+  await visit(operator, 'queues');
+  await shows(operator, 'Webhooks and schedules are paused');
   await killFarLeader();
   await header(page, /Stale/);
   await shows(page, /out of date. Showing data from up to/);
 
-  const operator = await page.context().browser()?.newPage();
-  assert.ok(operator);
+  await button(operator, 'Resume webhooks and schedules').click();
+  await shows(operator, 'may still be paused in shard 1');
   await operator.goto(`${nodes[[...far][0]]}/#/cluster`);
   await shows(operator, 'Until a majority is back');
   assert.doesNotMatch(await operator.locator('main').innerText(), /member remove/);

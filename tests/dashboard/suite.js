@@ -381,18 +381,6 @@ browserTest('every page shows when webhooks and schedules are paused, and can re
   assert.deepEqual(await callApi('GET', '/outgoing'), { state: 'on' });
 });
 
-browserTest('resuming webhooks and schedules names the shards that it missed', async () => {
-  await callApi('POST', '/outgoing/pause');
-  await page.route(
-    '**/v1/outgoing/resume',
-    async (route) => route.fulfill({ json: { ...(await callApi('POST', '/outgoing/resume')), silent_groups: [1, 2] } }),
-    { times: 1 },
-  );
-  await visit('queues');
-  await button('Resume webhooks and schedules').click();
-  await shows('may still be paused in shard 1, shard 2');
-});
-
 browserTest('every page is accessible in dark and light mode, on a phone, and with a screen reader', async () => {
   const axe = readFileSync(require.resolve('axe-core/axe.min.js'), 'utf8');
   await callApi('PUT', '/queues/fit', { max_retries: 0, exhausted: 'bury', history_s: 3_600 });
@@ -750,7 +738,6 @@ browserTest('a token is requested, survives a reload, and determines which butto
   await button('Move…').click();
   await page.getByLabel('Destination queue').fill('elsewhere');
   await button('Move 1 job').click();
-  await button('Move anyway').click();
   await shows('says the test');
   await button('Cancel').click();
   await button('Move…').waitFor();

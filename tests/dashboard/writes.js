@@ -11,7 +11,8 @@ sharePage();
 
 const callApi = api(nodes[0]);
 const [CRON, HOOK, OTHER_HOOK] = ['0 0 29 2 *', 'http://127.0.0.1:1/a', 'http://127.0.0.1:1/b'];
-const CHANGED = /Version conflict/;
+const CHANGED = /Version conflict|The settings have changed/;
+const TAKEN = /Nothing was changed/;
 
 /** @typedef {(name: string) => Promise<any>} Step It gets the name of the test's queue and schedule. */
 
@@ -73,7 +74,7 @@ const CASES = {
     confirm: 'Create',
     state: retries,
     lost: { says: /earlier attempt, whose response was lost/, state: null },
-    other: { does: queue({ max_retries: 9 }), says: CHANGED, state: 9 },
+    other: { does: queue({ max_retries: 9 }), says: TAKEN, state: 9 },
   },
   'convert a tube': {
     given: [tubeJob],
@@ -81,7 +82,7 @@ const CASES = {
     confirm: 'Convert with retries',
     state: retries,
     lost: { repeat: false, says: /Maximum retries/, state: 3 },
-    other: { does: queue({ max_retries: 9 }), says: CHANGED, state: 9 },
+    other: { does: queue({ max_retries: 9 }), says: TAKEN, state: 9 },
   },
   'save settings': {
     given: [queue()],
@@ -98,8 +99,8 @@ const CASES = {
     steps: [['Dead-letter queue', 'NAME'], 'Save 1 change'],
     confirm: 'Create queue NAME',
     state: retries,
-    lost: { says: /earlier attempt, whose response was lost/, state: 3 },
-    other: { does: queue({ max_retries: 9 }), says: CHANGED, state: 9 },
+    lost: { says: /earlier attempt, whose response was lost/, state: null },
+    other: { does: queue({ max_retries: 9 }), says: TAKEN, state: 9 },
   },
   'delete a queue': {
     given: [queue(), job],
@@ -119,13 +120,14 @@ const CASES = {
     lost: { says: /^Paused w-/, state: 1 },
     other: { does: pauseQueue, says: /has been paused since/, state: 2 },
   },
-  'pause a queue in the list': {
-    given: [queue()],
+  'resume a queue in the list': {
+    given: [queue(), pauseQueue],
     at: 'queues?prefix=NAME',
-    confirm: 'Pause NAME',
+    steps: ['Resume NAME'],
+    confirm: 'Resume',
     state: isPaused,
-    lost: { repeat: false, says: /^paused$/, state: true },
-    other: { does: pauseQueue, says: /^Paused w-/, state: true },
+    lost: { says: /^Resumed w-/, state: false },
+    other: { does: call('POST', '/queues/NAME/resume'), says: /^Resumed w-/, state: false },
   },
   'resume a queue': {
     given: [queue(), pauseQueue],
@@ -238,7 +240,7 @@ const CASES = {
     confirm: 'Save webhook',
     state: hookUrl,
     lost: { says: /^whsec_/, state: HOOK },
-    other: { does: webhook(OTHER_HOOK), says: CHANGED, state: OTHER_HOOK },
+    other: { does: webhook(OTHER_HOOK), says: TAKEN, state: OTHER_HOOK },
   },
   'edit a webhook': {
     given: [queue(), webhook()],
@@ -282,7 +284,7 @@ const CASES = {
     confirm: 'Create',
     state: scheduleState,
     lost: { says: /earlier attempt, whose response was lost/, state: [2, false] },
-    other: { does: schedule(), says: CHANGED, state: [1, false] },
+    other: { does: schedule(), says: TAKEN, state: [1, false] },
   },
   'edit a schedule': {
     given: [queue(), schedule()],
@@ -438,6 +440,47 @@ for (const [index, [title, action]] of Object.entries(CASES).entries()) {
     assert.deepEqual(await action.state(second), other.state);
   });
 }
+
+/** The actions whose dialogs destroy something, each with the step that opens its dialog. */
+const DESTRUCTIVE = [
+  { ...CASES['delete a queue'], steps: ['Delete queue…'] },
+  { ...CASES['delete selected dead letters'], steps: ['Delete…'] },
+  ...[
+    'delete selected dead letters',
+    'dismiss failed jobs',
+    'remove a consumer',
+    'remove a schedule',
+    'rotate a secret',
+  ].map((title) => CASES[title]),
+  ...[
+    ['Retention', '1 s'],
+    ['Keep history for', '1 s'],
+  ].map((field) => ({
+    ...CASES['save settings'],
+    given: [queue({ ...CONVERTED, retention_s: 3_600 }), job],
+    steps: [/** @type {[string, string]} */ (field), 'Save 1 change'],
+    confirm: 'Save and discard',
+  })),
+];
+
+browserTest('a second Enter confirms no dialog that destroys something', async (page) => {
+  /** @type {string[]} */
+  const writes = [];
+  const record = (/** @type {import('playwright-core').Request} */ request) =>
+    void (isWrite(request) && writes.push(request.url()));
+  page.on('request', record);
+  for (const [index, { steps = [], ...action }] of DESTRUCTIVE.entries()) {
+    const name = `w-enter-${index}`;
+    const opener = await prepare(page, { ...action, steps: steps.slice(0, -1), confirm: String(steps.at(-1)) }, name);
+    await opener.press('Enter');
+    await page.getByRole('dialog').getByRole('button', { name: action.confirm, exact: true }).waitFor();
+    await page.keyboard.press('Enter');
+    // A write would precede this request.
+    await page.evaluate(() => fetch('v1/outgoing').then(() => {}));
+    assert.deepEqual(writes, []);
+  }
+  page.off('request', record);
+});
 
 browserTest('a form survives a run of its schedule, but not an edit in a second tab', async (page) => {
   await reset(page);

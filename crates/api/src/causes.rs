@@ -110,7 +110,7 @@ pub fn group_similar(causes: &[&str]) -> Vec<(String, Vec<usize>)> {
             .collect();
         // The API checks the length of a filter, and the CLI checks that it is a cause.
         let is_valid_filter =
-            pattern.chars().count() <= ERROR_BYTES_MAX && cause_of(&pattern) == pattern;
+            pattern.chars().count() <= ERROR_BYTES_MAX && mask_values(&pattern) == pattern;
         if is_valid_filter && members.iter().all(|index| !is_taken[*index]) {
             for index in &members {
                 is_taken[*index] = true;
@@ -122,11 +122,14 @@ pub fn group_similar(causes: &[&str]) -> Vec<(String, Vec<usize>)> {
 }
 
 /// Reduces an error text to its *cause*, by which similar errors are grouped.
-///
-/// Each word that contains a digit, or looks like an email address, becomes `#`. Status codes are
-/// kept, because they tell different failures apart. Applying this function to a cause returns it
-/// unchanged.
 pub fn cause_of(error: &str) -> String {
+    // A cause with the wildcard would also select other errors.
+    mask_values(&error.replace(patterns::WILDCARD, "<#>"))
+}
+
+/// Replaces each word that contains a digit, or looks like an email address, with `#`. Status codes
+/// are kept, because they tell different failures apart. A cause is returned unchanged.
+pub fn mask_values(error: &str) -> String {
     let is_joiner = |character: char| "-_.@+".contains(character);
     let mut cause = String::with_capacity(error.len());
     for part in error.split_whitespace() {
@@ -286,6 +289,14 @@ mod tests {
             let narrow = cause_of(&first);
             assert!(has_cause(&first, &narrow) && !has_cause(&second, &narrow));
         }
+    }
+
+    #[test]
+    fn a_wildcard_in_an_error_selects_no_other_error() {
+        let error = "no route matches <*> here";
+        let cause = cause_of(error);
+        assert!(has_cause(error, &cause));
+        assert!(!has_cause("no route matches login here", &cause));
     }
 
     #[test]

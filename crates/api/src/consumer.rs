@@ -31,7 +31,7 @@ pub struct NewConsumer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, required = false, max_length = 2048, format = "uri")]
     pub url: Option<String>,
-    /// Sets the queue's `concurrency`. For `url`, a queue without a limit gets 10.
+    /// Sets the queue's `concurrency`. A queue without a limit gets 10 with a new webhook.
     #[serde(
         default,
         deserialize_with = "integer",

@@ -356,7 +356,7 @@ impl From<QueueError> for Problem {
                 return Self::new(Code::Conflict, detail);
             }
             QueueError::NoDeadLetterQueue => {
-                let detail = "the dead-letter queue does not exist: create it first";
+                let detail = "the dead-letter queue does not exist, or is a plain tube: create or convert it first";
                 return Self::new(Code::QueueNotFound, detail).with_field("dead_letter_queue");
             }
             QueueError::DeadLetterLoop => {

@@ -10,13 +10,14 @@ import { Fault, notify } from './parts.js';
 import { go } from './route.js';
 import { token } from './token.js';
 import { html, useEffect, useLayoutEffect, useRef, useState } from './ui.js';
+import { inFormWords } from './wording.js';
 
 /** @typedef {import('./parts.js').Content} Content */
 
 /**
  * @typedef {object} Condition
  * @property {number} [version] The subject must still have this version.
- * @property {boolean} [isNew] The subject must not exist yet.
+ * @property {string} [ifTaken] The subject must not exist yet. This is the refusal if it does.
  * @property {boolean} [withoutKey] The route refuses an idempotency key, because it cannot recognize a repeat.
  */
 
@@ -80,18 +81,20 @@ function idempotencyKey() {
  * @param {Map<string, string>} lost The keys of such writes.
  * @param {Parameters<Write>} parameters
  */
-async function send(lost, ...[method, path, { version, isNew, withoutKey, ...options } = {}]) {
+async function send(lost, ...[method, path, { version, ifTaken, withoutKey, ...options } = {}]) {
   const content = JSON.stringify([method, path, options.json, options.text]);
   const key = lost.get(content) ?? idempotencyKey();
   const headers = {
     ...(!withoutKey && { 'idempotency-key': key }),
     ...(version !== undefined && { 'if-match': `"${version}"` }),
-    ...(isNew && { 'if-none-match': '*' }),
+    ...(ifTaken && { 'if-none-match': '*' }),
   };
   try {
     return await request(method, path, { ...options, headers });
   } catch (error) {
-    const problem = problemOf(error);
+    let problem = problemOf(error);
+    if (ifTaken && problem.code === 'conflict' && !problem.field)
+      problem = new Problem({ ...problem, title: 'Nothing was changed', detail: ifTaken });
     if (UNKNOWN_OUTCOMES.includes(problem.code)) {
       lost.set(content, key);
       // The node advises retrying on any node, but the page of another node would not have this key.
@@ -147,7 +150,7 @@ export function useAction({ read, submit }) {
       if (result) own.lost.clear();
       if (result && !result.report && token.value === signedIn) end(result);
     } catch (error) {
-      setState({ problem: problemOf(error) });
+      setState({ problem: inFormWords(problemOf(error)) });
       refresh();
     }
     own.isBusy = false;
@@ -167,6 +170,9 @@ export function useAction({ read, submit }) {
 
 /** The problem of a write that the dashboard refuses, because its subject has changed. @param {string} detail */
 export const outdated = (detail) => new Problem({ code: 'outdated', title: 'Nothing was changed', detail });
+
+/** The problem of a write that the node would refuse, or would not carry out. @param {string} detail */
+export const refused = (detail) => new Problem({ code: 'refused', title: 'Nothing was changed', detail });
 
 /**
  * The dialog of an action. It shows `children` once the subject has been read.
@@ -192,9 +198,10 @@ export function ActionDialog({ action, title, label, kind = 'first', disabled, c
   };
   if (result?.report) {
     const { content, ...report } = result.report;
+    // A second Enter must not close a report that cannot be shown again.
     return html`<${Dialog} ...${report} step="report" close=${end}>
       ${content}
-      <div class="buttons"><button type="button" class="first" autofocus onClick=${end}>${report.isLocked ? 'Done' : 'Close'}</button></div>
+      <div class="buttons"><button type="button" class="first" autofocus=${!report.isLocked} onClick=${end}>${report.isLocked ? 'Done' : 'Close'}</button></div>
     <//>`;
   }
   const isRead = subject !== undefined;
@@ -204,7 +211,7 @@ export function ActionDialog({ action, title, label, kind = 'first', disabled, c
     event.preventDefault();
     if (label && !disabled) void action.run();
   };
-  // A disabled button would lose the focus, so a busy one has `aria-disabled`.
+  // A disabled button would lose the focus, so a busy one has `aria-disabled`. Cancel gets the focus unless a field does.
   return html`<${Dialog} title=${title} step=${isRead ? 'confirm' : 'read'} close=${close} isLocked=${isBusy}>
     <form onSubmit=${onSubmit} aria-busy=${isBusy}>
       <div>${isRead ? children : !problem && html`<p role="status">Loading…</p>`}</div>
@@ -212,7 +219,7 @@ export function ActionDialog({ action, title, label, kind = 'first', disabled, c
       <div class="buttons" ref=${buttons}>
         ${remedy}
         ${isRead && action.isOutdated && html`<button type="button" onClick=${reopenDialog}>Reload and start again</button>`}
-        <button type="button" disabled=${isBusy && !canStop} onClick=${isBusy ? action.stop : close}>
+        <button type="button" autofocus disabled=${isBusy && !canStop} onClick=${isBusy ? action.stop : close}>
           ${isBusy && canStop ? 'Stop' : isRead && !label ? 'Close' : 'Cancel'}
         </button>
         ${isRead && label && html`<button class=${kind} disabled=${disabled} aria-disabled=${isBusy}>${label}</button>`}

@@ -6,6 +6,7 @@ import { signal } from './vendor/signals.js';
 
 /** Exceeds the 10 s that one bulk delete request can take. */
 const TIMEOUT_MS = 30_000;
+const REPEAT_AFTER_MS = 1_000;
 
 /** Whether a reverse proxy asks the user to sign in again. */
 export const hasSignInEnded = signal(false);
@@ -94,7 +95,7 @@ function permissionFor(method, path) {
  * @property {Record<string, string>} [headers]
  * @property {AbortSignal} [signal]
  * @property {number} [bodies] The JSON depth of messages in the response.
- * @property {number} [patience] A timeout in ms, after which the node counts as down.
+ * @property {number} [patience] For a read: a timeout in ms, after which the node counts as down.
  * @property {boolean} [isRead] Whether the request changes nothing.
  */
 
@@ -115,17 +116,8 @@ export async function request(method, path, { headers = {}, ...options } = {}) {
   const either = stop ? AbortSignal.any([stop, timeout]) : timeout;
   let response, data;
   try {
-    // A relative URL also works under a proxy's path prefix. Following a redirect to a sign-in
-    // page would fail in the same way as a request to an unreachable node.
-    response = await fetch(`v1${path}`, {
-      method,
-      body,
-      headers,
-      signal: either,
-      cache: 'no-store',
-      redirect: 'manual',
-    });
-    data = await response.text();
+    const init = { method, body, headers, signal: either };
+    ({ response, data } = await (patience ? exchangeUrgently(path, init) : exchange(path, init)));
   } catch {
     if (!stop?.aborted && (!timeout.aborted || patience)) downSince.value ||= Date.now();
     throw unanswered(isRead);
@@ -153,6 +145,32 @@ export async function request(method, path, { headers = {}, ...options } = {}) {
   const right = permissionFor(method, path);
   if (problem.status === 403 && token.value && right) forbidden.value = new Set([...forbidden.value, right]);
   throw problem;
+}
+
+/** @param {string} path @param {RequestInit} init */
+async function exchange(path, init) {
+  // A relative URL also works under a proxy's path prefix. Following a redirect to a sign-in
+  // page would fail in the same way as a request to an unreachable node.
+  const response = await fetch(`v1${path}`, { ...init, cache: 'no-store', redirect: 'manual' });
+  return { response, data: await response.text() };
+}
+
+/**
+ * Reads that hang in an outage can take all six connections that a browser's tabs share for one node. Requests without
+ * cookies have six of their own, so a late read is repeated as one. A sign-in proxy refuses it, which is ignored.
+ * @param {string} path
+ * @param {RequestInit & {signal: AbortSignal}} init
+ */
+function exchangeUrgently(path, init) {
+  const answered = new AbortController();
+  const both = { ...init, signal: AbortSignal.any([init.signal, answered.signal]) };
+  const repeat = async () => {
+    await new Promise((resolve) => setTimeout(resolve, REPEAT_AFTER_MS));
+    const result = await exchange(path, { ...both, credentials: 'omit' });
+    if (!result.response.ok || !isFromApi(result.response, result.data)) throw new Error('refused');
+    return result;
+  };
+  return Promise.any([exchange(path, both), repeat()]).finally(() => answered.abort());
 }
 
 /** Some proxies also report errors in JSON. @param {Response} response @param {string} body */

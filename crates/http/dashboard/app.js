@@ -1,6 +1,6 @@
 // The application shell: navigation, sign-in and node status banners.
 
-import { getGlobal, problemOf, downSince, hasSignInEnded } from './api.js';
+import { get, getGlobal, problemOf, downSince, hasSignInEnded } from './api.js';
 import './focus.js';
 import { live, staleFor, useLive } from './live.js';
 import { clusterName, otherNodes } from './nodes.js';
@@ -160,6 +160,12 @@ function App() {
   const activity = polled.data;
   // A proxy may refuse only some requests, so the pages disappear only if it also refuses this one.
   useEffect(() => void (hasSignInEnded.value && polled.again()), [hasSignInEnded.value]);
+  useEffect(() => {
+    if (live.value) return undefined;
+    // A paused page must still notice that its token has been revoked. `request` acts on the refusal.
+    const timer = setInterval(() => get('/queues?limit=1').catch(() => {}), 5_000);
+    return () => clearInterval(timer);
+  }, [live.value]);
   const isSignedIn = !needsToken.value && polled.problem?.code !== 'sign_in_ended';
   const { OutgoingBanner } = lazyPages.value;
   const open = dialog.value;

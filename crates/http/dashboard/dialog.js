@@ -39,6 +39,11 @@ export function ignoreSecondClick(event) {
   event.stopImmediatePropagation();
 }
 
+// A key that is held would also press whatever gets the focus next.
+addEventListener('keydown', (event) => {
+  if (event.repeat && event.key === 'Enter' && !(event.target instanceof HTMLTextAreaElement)) event.preventDefault();
+});
+
 /**
  * A button that is hidden once the node has denied `needs` on `queue`.
  * @param {{does: () => void, needs?: 'produce' | 'admin', queue?: string, kind?: string, disabled?: boolean, isBusy?: boolean,
@@ -53,7 +58,7 @@ export function Act({ does, needs = 'admin', queue = route.value.path[1] ?? '', 
 /**
  * A modal dialog. Escape and navigation close it, unless it is locked. Closing it restores the focus.
  * @param {{title: string, close: () => void, isLocked?: boolean, step?: string, children?: Content}} props
- * With each new `step`, the element with `autofocus` gets the focus.
+ * With each new `step`, the first element with `autofocus` gets the focus, or else the first button.
  */
 export function Dialog({ title, close, isLocked = false, step, children }) {
   const box = useRef(/** @type {HTMLDialogElement | null} */ (null));
@@ -64,7 +69,10 @@ export function Dialog({ title, close, isLocked = false, step, children }) {
     element?.showModal();
     return () => element?.close();
   }, []);
-  useLayoutEffect(() => /** @type {HTMLElement | null} */ (box.current?.querySelector('[autofocus]'))?.focus(), [step]);
+  useLayoutEffect(() => {
+    const first = box.current?.querySelector('[autofocus]') ?? box.current?.querySelector('button');
+    if (first instanceof HTMLElement) first.focus();
+  }, [step]);
   const cancel = (/** @type {Event} */ event) => {
     event.preventDefault();
     if (!isLocked) close();

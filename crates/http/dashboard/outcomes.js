@@ -31,6 +31,13 @@ export const failedAttemptsLastHour = (queue) => queue.failed_attempts_last_hour
 export const isUnresolved = ({ finished }) => Boolean(finished?.failed && !finished.resolution);
 
 /**
+ * A message that has moved to a dead-letter queue is ready there, with its failure count reset.
+ * @param {import('./types.js').Message} message
+ */
+export const isDeadLetter = ({ state, died, failures }) =>
+  state === 'dead' || (state === 'ready' && died !== undefined && failures === 0);
+
+/**
  * Describes a message's unsuccessful attempts; empty if it had none. Without a retry limit,
  * `failures` includes postponements, so the text says "earlier attempts" instead of "failures".
  * @param {import('./types.js').Message} message

@@ -3,7 +3,7 @@
 import { hasSignInEnded, now } from './api.js';
 import { route } from './route.js';
 import { DASH, span } from './text.js';
-import { html, signal, useLayoutEffect, useRef } from './ui.js';
+import { html, signal, useLayoutEffect, useMemo, useRef } from './ui.js';
 
 /** @typedef {any} Content Anything that Preact can render. */
 
@@ -31,6 +31,21 @@ const exact = new Intl.DateTimeFormat('en-GB', { dateStyle: 'medium', timeStyle:
 /** Formats in the browser's time zone. @param {string | number | Date} at */
 export const dateTime = (at) => exact.format(new Date(at));
 
+const ticks = signal(0);
+setInterval(() => document.hidden || ticks.value++, 1_000);
+
+/** The seconds since `moment`. A component that calls this is rendered again every second. @param {number} moment */
+export function secondsSince(moment) {
+  void ticks.value;
+  return (now() - moment) / 1_000;
+}
+
+/** The rest of a time that was `ms` long when `of` was read. @param {{ms?: number, of: object}} props */
+export function Countdown({ ms = 0, of }) {
+  const end = useMemo(() => now() + ms, [of]);
+  return span(-secondsSince(end));
+}
+
 /**
  * A relative time, with the exact time on hover.
  * @param {{at?: string | number}} props
@@ -38,7 +53,7 @@ export const dateTime = (at) => exact.format(new Date(at));
 export function Moment({ at }) {
   if (at === undefined) return DASH;
   const moment = new Date(at);
-  const seconds = (now() - moment.getTime()) / 1_000;
+  const seconds = secondsSince(moment.getTime());
   const text = seconds < -0.5 ? `in ${span(-seconds, 1)}` : seconds < 1 ? 'just now' : `${span(seconds, 1)} ago`;
   return html`<time datetime=${moment.toISOString()} title=${dateTime(moment)}>${text}</time>`;
 }

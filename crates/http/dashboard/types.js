@@ -21,6 +21,7 @@
  * @property {number} [dropped_last_hour]
  * @property {{message_id: string, at: string, age_s: number, error: string}} [last_failure]
  * @property {number} [dead]
+ * @property {string} [dead_letter_queue]
  * @property {number} [ready_dead_letters]
  * @property {number} [held_dead_letters] The dead letters of other queues that it holds.
  * @property {boolean} [unrecorded_failures] Whether a worker has reported a failure that a plain tube cannot record.
@@ -31,7 +32,7 @@
 
 /** @typedef {{causes: {cause: string, names?: Record<string, number>, count: number, example_id: string, example_error: string, last_seen_at?: string}[], other: number, at_least: boolean}} Causes */
 
-/** @typedef {Summary & {version?: number, settings?: Settings, consumer?: Consumer, bytes: number}} Queue */
+/** @typedef {Summary & {version?: number, settings?: Settings, consumer?: Consumer, dead_letter_sources?: number, bytes: number}} Queue */
 
 /** @typedef {{kind: 'pull' | 'url' | 'function', version?: number, url?: string, stopped?: string, rests_s?: number, outage_grace_s?: number, headers?: string[], secret?: string}} Consumer */
 

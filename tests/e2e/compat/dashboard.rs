@@ -31,6 +31,16 @@ fn every_write_does_what_was_confirmed_once() {
 }
 
 #[test]
+fn confirmations_forms_and_open_pages_are_exact() {
+    let cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .nodes(3)
+        .settings(&LOCAL_WEBHOOKS)
+        .start();
+    run_in_browser("edges.js", &cluster.expect("a cluster"));
+}
+
+#[test]
 fn the_pages_are_truthful_while_a_shard_fails() {
     let cluster = Cluster::builder()
         .timers(Timers::Production)

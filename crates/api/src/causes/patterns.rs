@@ -10,7 +10,7 @@ use std::{
 };
 
 /// Stands for one word, path or quoted text.
-const WILDCARD: &str = "<*>";
+pub(super) const WILDCARD: &str = "<*>";
 const DELIMITERS: [char; 14] = [
     ' ', '(', ')', '[', ']', '{', '}', ',', ';', ':', '=', '`', '"', '\'',
 ];

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand, ValueEnum, builder::PossibleValue};
 use jiff::{SignedDuration, Timestamp};
 use trellis_api::{
-    causes::cause_of, history::SearchQuery, messages::MessageState, search::Filter, stats::Range,
+    causes::mask_values, history::SearchQuery, messages::MessageState, search::Filter, stats::Range,
 };
 
 use super::{keys::KeysArgs, settings::SettingsArgs};
@@ -429,7 +429,7 @@ fn search_states() -> Vec<PossibleValue> {
 }
 
 fn cause(text: &str) -> anyhow::Result<String> {
-    match cause_of(text) {
+    match mask_values(text) {
         cause if cause == text => Ok(cause),
         cause => {
             bail!("its cause is {cause:?}; pass that to match similar errors too, or use --error")

@@ -7,13 +7,15 @@ import { Fault, Moment } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { capitalize, count } from '../text.js';
-import { html, useRef } from '../ui.js';
+import { html } from '../ui.js';
 
 /** The actions offered for each state. Dead letters are `ready` in a dead-letter queue. */
 const VERBS = { dead: ['retry', 'move', 'delete'], ready: ['redrive', 'move', 'delete'], failed: ['retry', 'dismiss'] };
 
 /** Counting reads every message, so it is repeated less often than other requests. */
 const REFRESH_MS = 15_000;
+const LONG_LIST_REFRESH_MS = 60_000;
+const LONG_LIST_JOBS = 10_000;
 
 const NAMES_SHOWN = 5;
 
@@ -24,26 +26,17 @@ const CAUSES_SHOWN = matchMedia('(max-width: 700px)').matches ? 2 : 5;
  * @param {object} props
  * @param {string} props.name
  * @param {keyof typeof VERBS} props.state
- * @param {number} [props.total] The number of messages. Causes are not reloaded until it or `failedAt` changes.
- * @param {string} [props.failedAt] The time of the queue's latest failure.
+ * @param {number} [props.total] The number of messages.
  * @param {(verb: string, filter: Record<string, string>) => void} props.act
  * @param {boolean} [props.isNested] Whether to omit the heading, because the parent shows one.
  */
-export function Causes({ name, state, total, failedAt, act, isNested }) {
+export function Causes({ name, state, total = 0, act, isNested }) {
   const isFailed = state === 'failed';
   const path = isFailed ? at`/queues/${name}/failed-jobs/causes` : at`/queues/${name}/causes?state=${state}`;
-  const counted = useRef(-1);
-  const countedUntil = useRef(failedAt);
-  const load = async (/** @type {AbortSignal} */ signal) => {
-    const found = /** @type {import('../types.js').Causes} */ (await get(path, { signal }));
-    counted.current = found.at_least
-      ? (total ?? -1)
-      : found.causes.reduce((sum, cause) => sum + cause.count, found.other);
-    countedUntil.current = failedAt;
-    return found;
-  };
-  const isCurrent = counted.current === total && countedUntil.current === failedAt;
-  const { data, problem, again } = useLive(load, path, { every: REFRESH_MS, hold: isCurrent });
+  /** @type {(signal: AbortSignal) => Promise<import('../types.js').Causes>} */
+  const load = (signal) => get(path, { signal });
+  const every = total > LONG_LIST_JOBS ? LONG_LIST_REFRESH_MS : REFRESH_MS;
+  const { data, problem, again } = useLive(load, path, { every });
   const [causes, more] = useShowMore(data?.causes ?? [], CAUSES_SHOWN);
   if (!data?.causes.length) return problem?.status !== 404 && html`<${Fault} problem=${problem} again=${again} />`;
   const link = (/** @type {Record<string, string>} */ filter) =>

@@ -1,14 +1,15 @@
 // The confirmation dialog for bulk actions. An action never affects messages that arrive after the selection was made.
 
 import { ActionDialog, preview, useAction, useFields } from '../action.js';
-import { at, get } from '../api.js';
+import { Problem, at, get, problemOf } from '../api.js';
 import { useLive } from '../live.js';
-import { failedAttempts, succeeded } from '../outcomes.js';
+import { failedAttempts, isDeadLetter, succeeded } from '../outcomes.js';
 import { Field, dateTime } from '../parts.js';
 import { bytes, count, plural, span } from '../text.js';
 import { html, useRef, useState } from '../ui.js';
 import { preview as excerpt } from './body.js';
-import { checkDestination } from './destination.js';
+import { CreateMissingQueue } from './new_queue.js';
+import { nearName } from './related.js';
 
 /** @typedef {'retry' | 'redrive' | 'move' | 'delete'} Verb */
 /** @typedef {import('../types.js').Message} Message */
@@ -21,6 +22,7 @@ import { checkDestination } from './destination.js';
  * @property {import('../types.js').State} state
  * @property {Message[]} [chosen] The selected messages. The default is all messages in `state` that match `filter`.
  * @property {URLSearchParams} filter
+ * @property {number} [held] How many messages in `state` are dead letters of other queues.
  * @property {string} [next] The address of the page to show afterwards.
  */
 
@@ -34,7 +36,8 @@ const WORDS = {
 
 /** @param {Plan} plan */
 function consequence({ verb, state }) {
-  if (verb === 'move') return 'The jobs are appended to another queue or tube. There is no automatic undo.';
+  if (verb === 'move')
+    return 'The jobs are appended to another queue, or to a tube that is in use. There is no automatic undo.';
   if (verb === 'redrive')
     return 'Dead letters return to their source queues with their failure counts reset. Other jobs stay here.';
   if (verb === 'retry') {
@@ -156,11 +159,35 @@ export function bulkReport({ wasLost, isStopped }, past, done, details) {
 export const Progress = ({ done, total }) =>
   html`<p><progress max=${total} value=${done} aria-label="Progress"></progress> ${count(done)} of ${count(total)}</p>`;
 
+/**
+ * Leaves out the messages that have run since they were shown. An action whose response was lost may have retried them.
+ * @param {Message[]} shown
+ */
+async function unchanged(shown) {
+  const stage = (/** @type {Message} */ message) => `${message.attempt} ${message.died?.at} ${isDeadLetter(message)}`;
+  const ifGone = (/** @type {unknown} */ error) => (problemOf(error).status === 404 ? {} : Promise.reject(error));
+  const timelines = await Promise.all(shown.map(({ id }) => get(at`/messages/${id}`, { bodies: 2 }).catch(ifGone)));
+  return shown.filter((message, i) => timelines[i].message && stage(timelines[i].message) === stage(message));
+}
+
+/** @param {Problem} [problem] */
+const lacksDestination = (problem) => problem?.code === 'queue_not_found' && problem.field === 'to';
+
+/** Throws `error`, with a similar name if the destination `to` does not exist. @param {unknown} error @param {string} to */
+async function suggestName(error, to) {
+  const problem = problemOf(error);
+  if (!lacksDestination(problem)) throw problem;
+  const near = await nearName(to).catch(() => '');
+  throw new Problem({
+    ...problem,
+    detail: `${to} is neither a queue nor a tube in use.${near && ` Did you mean ${near}?`}`,
+  });
+}
+
 /** @param {Plan} plan */
 export function Change(plan) {
   const { queue, verb, state, chosen, filter } = plan;
   const [{ typed, to }, field] = useFields({ typed: '', to: '' });
-  const [checked, setChecked] = useState({ to: '', warning: '' });
   const [done, setDone] = useState(0);
   // These outlast an error, so that the user can continue.
   const progress = useRef(
@@ -170,11 +197,7 @@ export function Change(plan) {
   const action = useAction({
     read: (signal) => select(plan, signal),
     submit: async (attempt, selected) => {
-      if (verb === 'move' && checked.to !== to) {
-        const warning = await checkDestination(to);
-        setChecked({ to, warning });
-        if (warning || attempt.isStopped()) return undefined;
-      }
+      const remaining = chosen && attempt.wasLost ? await unchanged(chosen) : chosen;
       if (verb === 'retry') progress.before ??= await stats(queue);
       let sum = done;
       let page;
@@ -183,9 +206,13 @@ export function Change(plan) {
           action: verb,
           ...(verb === 'move' && { to }),
           ...(verb === 'delete' && state === 'in_flight' && { in_flight: true }),
-          ...(chosen ? { ids: chosen.map(({ id }) => id), state } : { selection: progress.rest ?? selected.selection }),
+          ...(remaining
+            ? { ids: remaining.map(({ id }) => id), state }
+            : { selection: progress.rest ?? selected.selection }),
         };
-        page = await attempt.write('POST', at`/queues/${queue}/actions`, { json });
+        page = await attempt
+          .write('POST', at`/queues/${queue}/actions`, { json })
+          .catch((error) => suggestName(error, to));
         progress.rest = page.selection;
         progress.skipped.push(...(page.skipped ?? []));
         sum += page.done;
@@ -213,15 +240,16 @@ export function Change(plan) {
       ${caveat}<p>${mayMatchFewer ? 'This action matches no jobs.' : 'No matching jobs remain.'}</p>
     <//>`;
   }
-  const isWarned = checked.to === to && checked.warning !== '';
+  const remedy = lacksDestination(action.problem) && html`<${CreateMissingQueue} name=${to} created=${action.clear} />`;
   const needsName = verb === 'delete' && !chosen;
   const hasStarted = done > 0 || action.wasLost;
-  const label = hasStarted && !action.isBusy ? 'Continue' : isWarned ? 'Move anyway' : `${words.title} ${all}`;
+  const label = hasStarted && !action.isBusy ? 'Continue' : `${words.title} ${all}`;
   return html`<${ActionDialog} action=${action} title=${title} label=${label} kind=${verb === 'delete' ? 'danger' : 'first'}
-    disabled=${needsName && typed !== queue} canStop>
+    disabled=${needsName && typed !== queue} remedy=${remedy} canStop>
     ${caveat}
     ${!chosen && html`<${Criteria} filter=${filter} />`}
     <p>${consequence(plan)}</p>
+    ${Boolean(plan.held) && !chosen && verb !== 'redrive' && html`<p class="health warn">The ready jobs include ${plural(plan.held ?? 0, 'dead letter')} of other queues.</p>`}
     ${['retry', 'redrive'].includes(verb) && html`<p class="quiet">Deadlines are not checked. Laravel fails a job whose retryUntil has passed; php artisan queue:retry then renews it.</p>`}
     <ul class="sample">
       ${selection?.sample.map((message) => html`<li key=${message.id}>${message.name} ${message.id} <code class="body">${excerpt(message) ?? bytes(message.body_bytes)}</code></li>`)}
@@ -230,6 +258,5 @@ export function Change(plan) {
     ${verb === 'move' && html`<${Field} label="Destination queue"><input required autofocus ...${field('to')} /><//>`}
     ${needsName && html`<${Field} label=${`Type ${queue} to confirm`}><input required autofocus autocomplete="off" ...${field('typed')} /><//>`}
     ${done > 0 && html`<${Progress} done=${done} total=${selection?.count} />`}
-    ${isWarned && html`<p class="health warn" role="alert">${checked.warning}</p>`}
   <//>`;
 }

@@ -22,6 +22,9 @@ export function ClusterPage({ cluster, problem }) {
   const name =
     clusterName(cluster) ?? (cluster.name && html`ID ${cluster.name}. Set <code>cluster_name</code> to name it.`);
   const title = html`<div class="title"><h1>Cluster</h1><span class="quiet">${name}</span></div>`;
+  if (problem) {
+    return html`${title}<p class="health warn">The status of the nodes is unknown, because ${cluster.node} has stopped reporting it.</p>`;
+  }
   if (!shards)
     return html`${title}<${MemoryLine} memory=${cluster.memory} /><${Nodes} shard=${cluster} cluster=${cluster} />`;
   return html`${title}

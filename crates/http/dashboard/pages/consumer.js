@@ -15,6 +15,12 @@ import { Group } from './group.js';
 
 const DAY_S = 86_400;
 
+/** The name prefix of a webhook schedule's dedicated queue. */
+export const WEBHOOK_QUEUE_PREFIX = 'schedule/';
+
+/** The limit of running jobs that a new webhook gives a queue without one. */
+const WEBHOOK_CONCURRENCY = 10;
+
 /** @param {Consumer} consumer */
 function graceText({ outage_grace_s: grace }) {
   if (grace === undefined) return '';
@@ -84,9 +90,9 @@ const readQueue = (name, signal) => get(at`/queues/${name}`, { signal });
 
 /** @param {string} name @param {AbortSignal} signal */
 async function readConsumer(name, signal) {
-  const { consumer, version } = await readQueue(name, signal);
+  const { consumer, version, settings } = await readQueue(name, signal);
   if (!consumer) throw outdated(`${name} has no consumer anymore.`);
-  return { ...consumer, version };
+  return { ...consumer, version, concurrency: settings?.concurrency };
 }
 
 /** @param {{name: string}} props */
@@ -105,7 +111,7 @@ function WebhookForm({ name }) {
         ...(removesHeaders && { headers: {} }),
         ...(values.grace !== grace && { outage_grace_s: parseDuration(values.grace) }),
       };
-      const condition = old ? { version } : { isNew: true };
+      const condition = old ? { version } : { ifTaken: `Someone else has given ${name} a consumer` };
       const { url, secret } = await write('PUT', at`/queues/${name}/consumer`, { json, ...condition });
       const kept = secret || own ? '' : '. The secret is unchanged; use “Rotate secret…” to replace it';
       return { notice: `Jobs in ${name} are now sent to ${url}${kept}`, report: secret && secretReport(secret) };
@@ -117,6 +123,7 @@ function WebhookForm({ name }) {
   const [values, field] = useFields({ url: consumer?.url ?? '', secret: '', grace });
   return html`<${ActionDialog} action=${action} title=${`Webhook for ${name}`} label="Save webhook">
     <p>Waiting jobs are sent immediately.${!consumer?.url && ' HTTP workers can no longer pull from this queue.'}</p>
+    ${!consumer?.url && action.subject?.settings?.concurrency === null && html`<p>This also sets “Maximum running jobs” to ${WEBHOOK_CONCURRENCY}.</p>`}
     <${Field} label="URL" hint="Must be public and use https, unless the push_allow setting includes its network.">
       <input type="url" required autofocus maxlength="2048" placeholder="https://" ...${field('url')} />
     <//>
@@ -147,7 +154,7 @@ function Rotate({ name }) {
   return html`<${ActionDialog} action=${action} title=${`Rotate the secret for ${name}`} label="Rotate secret">
     <p>Requests to <code>${action.subject?.url}</code> are signed with both secrets until the old one expires, so the receiver has time to switch.</p>
     <${Field} label="The old secret expires">
-      <select autofocus ...${field('overlap')}>
+      <select ...${field('overlap')}>
         <option value=${DAY_S}>in one day</option>
         <option value=${7 * DAY_S}>in one week</option>
         <option value="0">immediately (if compromised)</option>
@@ -168,5 +175,7 @@ function Remove({ name }) {
   const url = action.subject?.url;
   return html`<${ActionDialog} action=${action} title=${`Remove the consumer of ${name}`} label="Remove consumer" kind="danger">
     <p>Jobs stay in the queue until a worker pulls them.${url && html` The URL <code>${url}</code> and its secret are deleted; a new webhook gets a new secret.`}</p>
+    ${url && action.subject?.concurrency === WEBHOOK_CONCURRENCY && html`<p>If the webhook has set “Maximum running jobs”, that limit is removed too.</p>`}
+    ${url && name.startsWith(WEBHOOK_QUEUE_PREFIX) && html`<p class="health warn">This is the queue of a schedule. Its runs would pile up here, and none would be delivered.</p>`}
   <//>`;
 }

@@ -1,12 +1,13 @@
 // Deletes a queue and its messages.
 
-import { ActionDialog, outdated, preview, useAction, useFields } from '../action.js';
+import { ActionDialog, outdated, preview, refused, useAction, useFields } from '../action.js';
 import { at, get, problemOf } from '../api.js';
 import { Act, openDialog } from '../dialog.js';
 import { Field } from '../parts.js';
 import { to } from '../route.js';
 import { plural } from '../text.js';
 import { html } from '../ui.js';
+import { sourcesOf } from './related.js';
 
 /** @typedef {{selection: string, queue: import('../types.js').Queue, schedules: {count: number, names: string[]}}} Contents */
 
@@ -63,7 +64,12 @@ export async function deleteQueue(write, name, { selection, version, withFailedJ
 function DeleteQueue({ name }) {
   const [{ typed }, field] = useFields({ typed: '' });
   const action = useAction({
-    read: (signal) => readContents(name, signal),
+    read: async (signal) => {
+      const contents = await readContents(name, signal);
+      if (!contents.queue.dead_letter_sources) return contents;
+      const sources = (await sourcesOf(name).catch(() => [])).join(', ') || 'another queue';
+      throw refused(`${name} is the dead-letter queue of ${sources}. Change that setting first.`);
+    },
     submit: async ({ write }, { selection, queue }) => {
       await deleteQueue(write, name, { selection, version: queue.version, withFailedJobs: Boolean(queue.failed_jobs) });
       return { notice: `Deleted ${name}`, next: to(['queues']) };

@@ -32,7 +32,7 @@ function filterOf(query) {
 /** @param {{name: string, queue?: import('../types.js').Queue}} props */
 export function FailedJobsPage({ name, queue }) {
   const { query } = route.value;
-  const filter = useMemo(() => filterOf(query), [query]);
+  const filter = useMemo(() => filterOf(query), [query, generation.value]);
   const search = new URLSearchParams([...filter, ['state', 'failed']]);
   // A shard that does not count failed jobs also refuses this parameter.
   if (!queue || queue.failed_jobs !== undefined) search.set('unresolved', 'true');
@@ -52,7 +52,7 @@ export function FailedJobsPage({ name, queue }) {
   const isOutdated = found && !found.next && !isFiltered && (queue?.failed_jobs ?? 0) > messages.length;
   return html`<${StateTabs} name=${name} queue=${queue} current="failed" />
     ${queue && html`<${ExpiredJobs} queue=${queue} />`}
-    <div>${!isFiltered && html`<${Causes} name=${name} state="failed" total=${queue?.failed_jobs} failedAt=${queue?.last_failure?.at} act=${actOnCause} />`}</div>
+    <div>${!isFiltered && html`<${Causes} name=${name} state="failed" total=${queue?.failed_jobs} act=${actOnCause} />`}</div>
     <${Filter} name=${name} tab="failed" asked=${query} messages=${messages} />
     <${Fault} problem=${problem} again=${resume} />
     <div>

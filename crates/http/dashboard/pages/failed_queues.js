@@ -128,7 +128,7 @@ function Sections({ state, all = [] }) {
   );
   const isDead = state === 'dead';
   const section = (/** @type {Summary} */ queue) => {
-    const { name, managed, last_failure: last } = queue;
+    const { name, managed } = queue;
     const total = (isDead ? queue.dead : queue.failed_jobs) ?? 0;
     const kind = isDead ? (managed ? 'dead letter' : 'buried job') : 'failed job';
     const act = (/** @type {any} */ verb, cause = {}) => {
@@ -142,7 +142,7 @@ function Sections({ state, all = [] }) {
         <a href=${to(['queues', name, 'messages'], { state })}>${plural(total, kind)}</a>
         <${Act} kind="small" queue=${name} does=${() => act('retry')}>Retry all…<//>
       </div>
-      <${Causes} name=${name} state=${state} total=${total} failedAt=${last?.at} act=${act} isNested />
+      <${Causes} name=${name} state=${state} total=${total} act=${act} isNested />
     </section>`;
   };
   return html`<div>${queues.map(section)}</div>${more && html`<p class="pages">${more}</p>`}`;

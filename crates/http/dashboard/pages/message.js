@@ -4,7 +4,7 @@ import { at, get, now } from '../api.js';
 import { Act, openDialog } from '../dialog.js';
 import { FullError } from '../errors.js';
 import { useLive } from '../live.js';
-import { isUnresolved } from '../outcomes.js';
+import { isDeadLetter, isUnresolved } from '../outcomes.js';
 import { Fault, Moment } from '../parts.js';
 import { route, to } from '../route.js';
 import { bytes, capitalize, count } from '../text.js';
@@ -12,7 +12,7 @@ import { html, useRef } from '../ui.js';
 import { Arguments } from './arguments.js';
 import { Body } from './body.js';
 import { Change } from './change.js';
-import { StateDetails, LABELS, SHORTCUTS, StateTag, Tags, isDeadLetter, verbs } from './messages.js';
+import { StateDetails, LABELS, SHORTCUTS, StateTag, Tags, verbs } from './messages.js';
 import { Resend } from './resend.js';
 import { DEADLINE_ADVICE, Resolve } from './resolve.js';
 import { SendCopy } from './send.js';
@@ -158,9 +158,12 @@ function Facts({ message, timeline: { attempts, missing_attempts: missing }, nam
   // and lacks the last attempt of a failed job.
   const isRecorded = missing === 0 && attempts.length > 0;
   const postponed = attempts.filter((attempt) => attempt.postponed).length;
-  const recorded = attempts.filter((attempt) => FAILED_OUTCOMES.includes(attempt.outcome)).length - postponed;
+  const failed = attempts.filter(
+    (attempt) => FAILED_OUTCOMES.includes(attempt.outcome) || (attempt.outcome === 'buried' && attempt.error),
+  );
+  const recorded = failed.length - postponed;
   const mayIncludePostponed = !isRecorded && left === undefined && !died && message.failures > 0;
-  const counted = isDead && died ? died.failures : message.failures;
+  const counted = isDead && died ? died.failures : Math.max(message.failures, Number(isDead && Boolean(error)));
   return html`<dl>
     ${queue !== name && html`<dt>Queue</dt><dd><a href=${to(['queues', queue])}>${queue}</a></dd>`}
     <dt>Status</dt><dd><${StateDetails} message=${{ ...message, error: undefined }} cluster=${cluster} /></dd>

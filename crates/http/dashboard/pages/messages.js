@@ -1,11 +1,11 @@
 // Lists the messages of a queue in one state. The filter is part of the URL.
 
-import { at, get, now, problemOf } from '../api.js';
+import { at, get, problemOf } from '../api.js';
 import { Act, openDialog } from '../dialog.js';
 import { BriefError } from '../errors.js';
 import { generation, useLive } from '../live.js';
-import { setbacks } from '../outcomes.js';
-import { Empty, Fault, Moment, QueryForm, QuerySelect, dateTime } from '../parts.js';
+import { isDeadLetter, setbacks } from '../outcomes.js';
+import { Countdown, Empty, Fault, Moment, QueryForm, QuerySelect, dateTime, secondsSince } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { DASH, bytes, count, plural, span } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
@@ -108,14 +108,22 @@ const tabLink = (name, state) =>
     state,
   });
 
-/** @param {{name: string, queue?: import('../types.js').Queue, current: Tab, hidesReady?: boolean}} props */
-export function StateTabs({ name, queue, current, hidesReady }) {
+/**
+ * The API lists the dead letters in a dead-letter queue as ready. They are shown as dead if no other message is in either list.
+ * @param {import('../types.js').Queue} [queue]
+ */
+const holdsOnlyDeadLetters = (queue) =>
+  Boolean(queue?.ready_dead_letters && backlog(queue) === 0 && deadLetters(queue) === queue.ready_dead_letters);
+
+/** @param {{name: string, queue?: import('../types.js').Queue, current: Tab}} props */
+export function StateTabs({ name, queue, current }) {
+  const hidesReady = holdsOnlyDeadLetters(queue);
   const counts = queue && {
-    ready: backlog(queue),
+    ready: queue.ready,
     delayed: queue.delayed,
     in_flight: queue.in_flight,
     failed: queue.failed_jobs,
-    dead: deadLetters(queue),
+    dead: deadLetters(queue) - (hidesReady ? 0 : (queue.ready_dead_letters ?? 0)),
   };
   const hasFailedTab = queue && (showsFailedJobs(queue) || queue.expired_failed_jobs);
   const hidden = [hidesReady && 'ready', !hasFailedTab && 'failed', queue && !showsDeadLetters(queue) && 'dead'];
@@ -127,10 +135,8 @@ export function StateTabs({ name, queue, current, hidesReady }) {
 /** @param {{name: string, cluster?: Cluster, queue?: import('../types.js').Queue}} props */
 export function MessagesPage({ name, cluster, queue }) {
   const { query } = route.value;
-  // The API lists the dead letters in a dead-letter queue as ready. They count as dead, and are shown as such unless the
-  // queue also has messages of its own.
   const held = queue?.ready_dead_letters ?? 0;
-  const holdsOnly = queue !== undefined && held > 0 && backlog(queue) === 0 && deadLetters(queue) === held;
+  const holdsOnly = holdsOnlyDeadLetters(queue);
   const wanted = /** @type {State} */ (query.get('state') ?? 'ready');
   const state = holdsOnly && wanted === 'dead' ? 'ready' : wanted;
   const tab = holdsOnly && state === 'ready' ? 'dead' : state;
@@ -148,15 +154,27 @@ export function MessagesPage({ name, cluster, queue }) {
     hold: chosen.size > 0,
   });
   useEffect(() => setChosen(new Map()), [about, generation.value]);
+  useEffect(() => {
+    // A refresh that was under way can remove a selected job.
+    const isListed = (/** @type {[string, Message]} */ [id]) => data?.messages.some((message) => message.id === id);
+    if (![...chosen].every(isListed)) setChosen(new Map([...chosen].filter(isListed)));
+  }, [data]);
   const filter = new URLSearchParams(asked);
   for (const part of ['state', 'cursor', 'order']) filter.delete(part);
   const plan = (/** @type {import('./change.js').Verb} */ verb) =>
-    openDialog(Change, { queue: name, verb, state, chosen: chosen.size ? [...chosen.values()] : undefined, filter });
+    openDialog(Change, {
+      queue: name,
+      verb,
+      state,
+      chosen: chosen.size ? [...chosen.values()] : undefined,
+      filter,
+      held: tab === 'ready' ? held : 0,
+    });
   const planCause = (/** @type {import('./change.js').Verb} */ verb, /** @type {Record<string, string>} */ cause) =>
     openDialog(Change, { queue: name, verb, state, filter: new URLSearchParams(cause) });
   const listed = Math.max(data?.messages.length ?? 0, (filter.size === 0 && queue?.[state]) || 0);
   const whose = chosen.size ? plural(chosen.size, 'selected job') : filter.size ? 'all matches' : 'all jobs';
-  return html`<${StateTabs} name=${name} queue=${queue} current=${tab} hidesReady=${holdsOnly} />
+  return html`<${StateTabs} name=${name} queue=${queue} current=${tab} />
     ${held > 0 && !holdsOnly && html`<p class="quiet">${plural(held, 'dead letter')} of other queues can be found among the <a href=${tabLink(name, 'ready')}>ready jobs</a>.</p>`}
     <div>${tab === 'dead' && filter.size === 0 && html`<${Causes} name=${name} state=${state} act=${planCause} />`}</div>
     <${Filter} name=${name} tab=${tab} asked=${asked} messages=${data?.messages ?? []} />
@@ -337,9 +355,9 @@ export function StateDetails({ message, cluster }) {
     </span>`;
   }
   if (state === 'delayed')
-    return html`in ${span((message.ready_in_ms ?? 0) / 1_000)} ${failed && html`after ${failed}`} ${why}`;
+    return html`in <${Countdown} ms=${message.ready_in_ms} of=${message} /> ${failed && html`after ${failed}`} ${why}`;
   if (state === 'in_flight') {
-    const left = span((message.lease_ends_in_ms ?? 0) / 1_000);
+    const left = html`<${Countdown} ms=${message.lease_ends_in_ms} of=${message} />`;
     return html`${holder(message, cluster)}, for <${Since} message=${message} />; ${left} left ${failed && html`after ${failed}`} ${why}`;
   }
   if (isDeadLetter(message)) {
@@ -349,13 +367,6 @@ export function StateDetails({ message, cluster }) {
   }
   return html`${failed || 'no failures'} ${why}`;
 }
-
-/**
- * A message that has moved to a dead-letter queue is ready there, with its failure count reset.
- * @param {Message} message
- */
-export const isDeadLetter = ({ state, died, failures }) =>
-  state === 'dead' || (state === 'ready' && died !== undefined && failures === 0);
 
 /** How a message left a queue. @param {import('../types.js').Exit} exit */
 export function outcome(exit) {
@@ -384,7 +395,7 @@ export function StateTag({ message }) {
 /** How long a worker has held the message. @param {{message: Message}} props */
 export function Since({ message: { held_since: since } }) {
   if (!since) return DASH;
-  return html`<time datetime=${since} title=${dateTime(since)}>${span((now() - Date.parse(since)) / 1_000)}</time>`;
+  return html`<time datetime=${since} title=${dateTime(since)}>${span(secondsSince(Date.parse(since)))}</time>`;
 }
 
 /** @param {{state: State, data: Messages, filter: URLSearchParams, name: string, managed?: boolean}} props */

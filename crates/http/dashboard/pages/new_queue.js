@@ -33,17 +33,20 @@ async function tubeSettings(name) {
  */
 export async function createQueue(write, name, policy) {
   const settings = policy === 'tube' ? await tubeSettings(name) : {};
-  return write('PUT', at`/queues/${name}`, { json: { ...settings, exhausted: 'bury' }, isNew: true });
+  return write('PUT', at`/queues/${name}`, {
+    json: { ...settings, exhausted: 'bury' },
+    ifTaken: `A queue named ${name} already exists`,
+  });
 }
 
-/** Creates a queue that a form needs. @param {{name: string, created: () => void}} props */
+/** Creates a queue that a form needs. The name may be that of a tube, whose jobs must be delivered as before. @param {{name: string, created: () => void}} props */
 export function CreateMissingQueue({ name, created }) {
   const submit = async (/** @type {import('../action.js').Attempt} */ { write }) => {
-    const queue = await createQueue(write, name, 'retries');
+    const queue = await createQueue(write, name, 'tube');
     created();
-    return { notice: `Created ${queue.name}. Now save again.` };
+    return { notice: `Created ${queue.name}. Now try again.` };
   };
-  return html`<${ActionButton} queue=${name} hint=${POLICIES.retries} submit=${submit}>Create queue ${name}<//>`;
+  return html`<${ActionButton} queue=${name} hint=${POLICIES.tube} submit=${submit}>Create queue ${name}<//>`;
 }
 
 export function NewQueue() {

@@ -2,6 +2,7 @@
 
 import { ActionButton, ActionDialog, outdated, useAction, useFields } from '../action.js';
 import { at, get } from '../api.js';
+import { Act, openDialog } from '../dialog.js';
 import { Field } from '../parts.js';
 import { pauseLeft } from '../text.js';
 import { html } from '../ui.js';
@@ -9,19 +10,33 @@ import { DURATION_INPUT, parseDuration } from '../units.js';
 
 /** @typedef {import('../types.js').Summary} Summary */
 
-/** Resumes a paused queue, or pauses another until it is resumed. @param {{queue: Summary, isRow?: boolean}} props */
-export function PauseButton({ queue: { name, pause_left_s: left }, isRow }) {
-  const submit = async (/** @type {import('../action.js').Attempt} */ { write }) => {
-    await write('POST', left ? at`/queues/${name}/resume` : at`/queues/${name}/pause`);
-    return { notice: left ? `Resumed ${name}` : `Paused ${name}: it accepts jobs but delivers none` };
+/** @param {string} name */
+const resume =
+  (name) =>
+  async (/** @type {import('../action.js').Attempt} */ { write }) => {
+    await write('POST', at`/queues/${name}/resume`);
+    return { notice: `Resumed ${name}` };
   };
-  return html`<${ActionButton} kind=${isRow && 'small'} queue=${name} submit=${submit} hint=${left ? 'Resume delivery' : 'Stop delivery, but keep accepting jobs'}>
+
+/**
+ * Pauses a queue, or resumes a paused one. A row asks first, because it can move under the pointer.
+ * @param {{queue: Summary, isRow?: boolean}} props
+ */
+export function PauseButton({ queue: { name, pause_left_s: left }, isRow }) {
+  if (left && !isRow) return html`<${ActionButton} submit=${resume(name)}>Resume<//>`;
+  return html`<${Act} kind=${isRow && 'small'} queue=${name} does=${() => openDialog(left ? Resume : Pause, { name })}>
     ${left ? 'Resume' : 'Pause'}${isRow && html`<span class="hidden"> ${name}</span>`}
   <//>`;
 }
 
 /** @param {{name: string}} props */
-export function Pause({ name }) {
+function Resume({ name }) {
+  const action = useAction({ submit: resume(name) });
+  return html`<${ActionDialog} action=${action} title=${`Resume ${name}`} label="Resume"><p>Its jobs are delivered again.</p><//>`;
+}
+
+/** @param {{name: string}} props */
+function Pause({ name }) {
   const [{ duration }, field] = useFields({ duration: '' });
   /** @type {(signal?: AbortSignal) => Promise<Summary>} */
   const read = (signal) => get(at`/queues/${name}`, { signal });
@@ -31,7 +46,7 @@ export function Pause({ name }) {
       // A pause has no version, and a short one would end someone else's. After a lost response, it is our own.
       if (duration && !wasLost && !before.pause_left_s && (await read()).pause_left_s)
         throw outdated(`${name} has been paused since you opened this dialog.`);
-      const json = duration ? { for_s: Math.max(1, parseDuration(duration)) } : {};
+      const json = duration ? { for_s: parseDuration(duration) } : {};
       await write('POST', at`/queues/${name}/pause`, { json });
       return { notice: `Paused ${name}` };
     },

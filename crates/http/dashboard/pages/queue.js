@@ -15,7 +15,7 @@ import { KeysPage } from './keys.js';
 import { MessagePage } from './message.js';
 import { MessagesPage } from './messages.js';
 import { JobNames } from './names.js';
-import { Pause, PauseButton } from './pause.js';
+import { PauseButton } from './pause.js';
 import { Percentiles } from './percentiles.js';
 import { SearchPage } from './search.js';
 import { Send } from './send.js';
@@ -51,6 +51,7 @@ export function QueuePage({ name, rest, cluster }) {
   const FailedPage = isPlain ? Plain : FailedJobsPage;
   const ListPage = route.value.query.get('state') === 'failed' ? FailedPage : MessagesPage;
   const wasPlain = useRef(false);
+  const unsavedSettings = useRef(undefined);
   if (queue) wasPlain.current = isPlain;
   const isGone = ['queue_not_found', 'name'].includes(problem?.code ?? '');
   // The page of a finished job does not refresh, but its history is deleted with the queue.
@@ -76,7 +77,7 @@ export function QueuePage({ name, rest, cluster }) {
         ${page === 'search' && html`<${SearchPage} name=${name} isPlain=${isPlain} cluster=${cluster} />`}
         ${page === 'workers' && html`<${WorkersPage} queue=${name} />`}
         ${page === 'keys' && queue && (queue.managed ? html`<${KeysPage} queue=${queue} />` : html`<${Plain} name=${name} />`)}
-        ${page === 'settings' && queue && html`<${SettingsPage} queue=${queue} />`}
+        ${page === 'settings' && queue && html`<${SettingsPage} queue=${queue} unsaved=${unsavedSettings} />`}
         ${page === '' && data && html`<${Overview} stats=${data} />`}`
     }`;
 }
@@ -94,7 +95,7 @@ function Heading({ name, queue }) {
         queue &&
         html`<span class="buttons">
         <${Act} needs="produce" does=${() => openDialog(Send, { name })}>Send a job<//>
-        ${isPaused ? html`<${PauseButton} queue=${queue} />` : html`<${Act} does=${() => openDialog(Pause, { name })}>Pause<//>`}
+        <${PauseButton} queue=${queue} />
       </span>`
       }
     </div>`;

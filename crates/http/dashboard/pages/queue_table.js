@@ -1,8 +1,9 @@
 // The table of queues and plain tubes, and the forms that open a queue or message directly.
 
+import { refresh } from '../live.js';
 import { failedAttemptsLastHour } from '../outcomes.js';
 import { Field } from '../parts.js';
-import { go, to } from '../route.js';
+import { go, route, to } from '../route.js';
 import { count, millis, pauseLeft, span } from '../text.js';
 import { html, useState } from '../ui.js';
 import { StatusTag, backlog, deadLetters, failuresLink, longestWait, workerCount } from './status.js';
@@ -35,6 +36,7 @@ export function FindForm() {
   const open = (/** @type {any} */ event) => {
     event.preventDefault();
     const text = event.target.elements.message.value.trim();
+    if (text === route.value.query.get('q')) refresh();
     go(ID.test(text) ? to(['messages', text]) : to(['find'], { q: text }));
   };
   return html`<form class="lookup end" onSubmit=${open}>

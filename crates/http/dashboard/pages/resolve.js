@@ -59,6 +59,16 @@ const add = (sum, page) => ({
   start: sum.start ?? page.start,
 });
 
+/** The number of jobs that were found, whatever became of them. @param {Progress} progress */
+const matchesOf = ({
+  done,
+  superseded,
+  unchecked,
+  without_body: withoutBody,
+  past_deadline: late = 0,
+  full_keys: full = [],
+}) => full.reduce((sum, { jobs }) => sum + jobs, done + superseded + unchecked + withoutBody + late);
+
 /** @param {Plan} plan @returns {object[]} */
 function selectionsOf({ expired, ids, filter }) {
   if (expired) return [{ expired }];
@@ -143,24 +153,25 @@ export function Resolve(plan) {
       for await (const page of responses(send, plan, { dry_run: true })) sum = add(sum, page);
       return sum;
     },
-    submit: async (attempt, { start }) => {
+    submit: async (attempt, counted) => {
       // After an error, the action restarts from the beginning. It counts the skipped jobs again, so
       // their counts are reset. Resolved jobs are not selected again, so their counts are kept.
       let sum = { ...NOTHING, done: actual?.done ?? 0, superseded: actual?.superseded ?? 0 };
       setActual(sum);
       // This cursor leaves out the jobs that have failed since the user saw the count.
-      for await (const page of responses(attempt.write, plan, { force, cursor: start })) {
+      for await (const page of responses(attempt.write, plan, { force, cursor: counted.start })) {
         sum = add(sum, page);
         setActual(sum);
         if (attempt.isStopped()) break;
       }
-      const details = html`<${Skipped} progress=${sum} /><${Unchecked} progress=${sum}>Such jobs were not retried.<//>`;
+      const gone = attempt.wasLost || attempt.isStopped() ? 0 : matchesOf(counted) - matchesOf(sum);
+      const details = html`${gone > 0 && html`<p><strong>${plural(gone, 'job')} skipped:</strong> already sent again, dismissed or expired since the count.</p>`}
+        <${Skipped} progress=${sum} /><${Unchecked} progress=${sum}>Such jobs were not retried.<//>`;
       return { report: bulkReport(attempt, words.past, sum.done, details) };
     },
   });
   const expected = action.subject ?? NOTHING;
-  const matches =
-    expected.done + expected.superseded + expected.unchecked + expected.without_body + (expected.past_deadline ?? 0);
+  const matches = matchesOf(expected);
   const total = expected.done + (force ? expected.unchecked : 0);
   const onlySupersedes = total === 0 && expected.superseded > 0;
   const first = onlySupersedes ? 'Mark as superseded' : total ? `${words.title} ${plural(total, 'job')}` : words.title;

@@ -2,6 +2,7 @@
 
 import { at, get, isDotName, problemOf } from '../api.js';
 import { generation } from '../live.js';
+import { route, to } from '../route.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 
 /** @typedef {import('../types.js').SearchResults} SearchResults */
@@ -10,6 +11,10 @@ import { html, useEffect, useRef, useState } from '../ui.js';
 /** A search pauses after this time or this many new matches, until the user continues it. */
 const SEARCH_MS = 10_000;
 const MATCHES = 50;
+const PAGE_SIZE_MAX = 100;
+
+/** The search that the user has continued last. It is as long again on the way back from a job, or after an action. */
+let continued = { address: '', matches: 0 };
 
 /**
  * Yields the messages of every page of a list or search.
@@ -95,14 +100,16 @@ export function useSearch(name, query) {
     running.current.abort();
     running.current = new AbortController();
     const { signal } = running.current;
-    const [deadline, wanted] = [Date.now() + SEARCH_MS, (found?.messages.length ?? 0) + MATCHES];
+    const address = to(route.value.path, route.value.query);
+    if (found) continued = { address, matches: found.messages.length + MATCHES };
+    const [deadline, wanted] = [Date.now() + SEARCH_MS, continued.address === address ? continued.matches : MATCHES];
     try {
       const { names, silent } = name ? { names: [], silent: [] } : await listQueues(query.get('state'), signal);
       const searchable = names.filter((queue) => !isDotName(queue));
       do {
         setProgress({ found, isRunning: true });
         const params = new URLSearchParams(query);
-        params.set('limit', String(wanted - (found?.messages.length ?? 0)));
+        params.set('limit', String(Math.min(wanted - (found?.messages.length ?? 0), PAGE_SIZE_MAX)));
         if (found?.next) params.set('cursor', found.next);
         const page = await (name
           ? get(`${at`/queues/${name}/search`}?${params}`, { signal, bodies: 3 })

@@ -111,7 +111,7 @@ export function ScheduleForm({ name }) {
       return { ...found, url: (await get(at`/queues/${found.queue}`, { signal })).consumer?.url };
     },
     submit: async ({ write }, old) => {
-      const condition = old ? { version: old.version } : { isNew: true };
+      const condition = old ? { version: old.version } : { ifTaken: `A schedule named ${form.name} already exists` };
       /** @type {Schedule} */
       const saved = await write('PUT', at`/schedules/${form.name}`, {
         text: serialize(form, old ?? undefined),

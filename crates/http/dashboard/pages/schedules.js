@@ -1,33 +1,33 @@
 // The list of cron and one-time schedules.
 
 import { ActionButton, ActionDialog, useAction } from '../action.js';
-import { at, get, problemOf } from '../api.js';
+import { at, get, getGlobal, may, problemOf } from '../api.js';
 import { inWords } from '../cron.js';
 import { Act, openDialog } from '../dialog.js';
 import { BriefError } from '../errors.js';
 import { useLive } from '../live.js';
-import { Command, Fault, Missing, Moment } from '../parts.js';
+import { Command, Empty, Fault, Missing, Moment } from '../parts.js';
 import { route, to } from '../route.js';
 import { plural } from '../text.js';
 import { html, useState } from '../ui.js';
+import { WEBHOOK_QUEUE_PREFIX } from './consumer.js';
 import { deleteQueue, readContents } from './delete_queue.js';
 import { Next, ScheduleForm, clock, readSchedule } from './schedule.js';
 
 /** @typedef {import('../types.js').Schedule} Schedule */
-
-/** The name prefix of a webhook schedule's dedicated queue. */
-const WEBHOOK_QUEUE_PREFIX = 'schedule/';
 
 export function SchedulesPage() {
   const cursor = route.value.query.get('cursor') ?? '';
   const params = new URLSearchParams({ limit: '50', ...(cursor && { cursor }) });
   const { data, problem, again } = useLive(
     (stop) =>
-      /** @type {Promise<import('../types.js').Schedules>} */ (
-        get(`/schedules?${params}`, { signal: stop, bodies: 3 })
+      /** @type {Promise<import('../types.js').Schedules | undefined>} */ (
+        getGlobal(`/schedules?${params}`, { signal: stop, bodies: 3 })
       ),
     params.toString(),
   );
+  if (!may('read', '*'))
+    return html`<h1>Schedules</h1><${Empty}>Only a token that may read all queues can see the schedules.<//>`;
   return html`<div class="title">
       <h1>Schedules</h1>
       <${Act} kind="first" queue="*" does=${() => openDialog(ScheduleForm, {})}>New schedule<//>
@@ -79,7 +79,7 @@ function Row({ schedule }) {
     <td class="wrap">
       <span class="before">to </span><a href=${to(['queues', queue])}>${queue.startsWith(WEBHOOK_QUEUE_PREFIX) ? html`<${Receiver} queue=${queue} version=${version} />` : queue}</a>
     </td>
-    <td><${Next} times=${next} zone=${schedule.zone} empty=${paused ? 'none while paused' : 'none (finished)'} /></td>
+    <td><${Next} times=${next} zone=${schedule.zone} empty=${paused ? 'none while paused' : schedule.cron ? 'unknown' : 'none (finished)'} /></td>
     <td><span class="before">last: </span><${Last} schedule=${schedule} />
       <div><${BriefError} error=${schedule.error} /></div></td>
     <td class="actions">

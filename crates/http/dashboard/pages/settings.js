@@ -70,7 +70,7 @@ export const SECTIONS = {
       path: 'failed_history_s',
       label: 'Keep failed jobs for',
       kind: DURATION,
-      hint: 'At least as long as other records. Leave empty to keep them until they are resolved.',
+      hint: 'They stay at least as long as other records. Leave empty to keep them until they are resolved.',
     },
     {
       path: 'history_bytes',
@@ -162,7 +162,7 @@ export const SECTIONS = {
   ],
 };
 
-const FIELDS = Object.values(SECTIONS).flat();
+export const FIELDS = Object.values(SECTIONS).flat();
 
 /**
  * Settings that have several fields, and that the API replaces as a whole. If the first field is
@@ -207,6 +207,22 @@ function compose(composite, values) {
   return Object.fromEntries(
     parts.filter((path) => values[path] !== null).map((path) => [path.slice(composite.length + 1), values[path]]),
   );
+}
+
+/** @param {string} path */
+export const labelOf = (path) => `“${FIELDS.find((field) => field.path === path)?.label}”`;
+
+/** The paths of the fields that differ. @param {Form} before @param {Form} after */
+export const differences = (before, after) => Object.keys(after).filter((path) => after[path] !== before[path]);
+
+/** Says which of the fields at `paths` would not be stored, because another is empty. @param {string[]} paths @param {Values} values */
+export function missingField(paths, values) {
+  for (const composite of COMPOSITES) {
+    const [first, ...rest] = Object.keys(values).filter((path) => path.startsWith(`${composite}.`));
+    const part = rest.find((path) => paths.includes(path) && values[path] !== null);
+    if (part && values[first] === null) return `${labelOf(part)} applies only together with ${labelOf(first)}.`;
+  }
+  return '';
 }
 
 /** Returns the PATCH body that sets the fields at `paths`. @param {string[]} paths @param {Values} values */

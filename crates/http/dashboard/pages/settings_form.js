@@ -1,27 +1,31 @@
 // The settings form of a queue. It sends only the changed fields, with If-Match to detect concurrent edits.
 
-import { ActionButton, preview, useAction } from '../action.js';
-import { at, problemOf } from '../api.js';
+import { ActionButton, refused, useAction } from '../action.js';
+import { at } from '../api.js';
 import { Dialog, ignoreSecondClick } from '../dialog.js';
 import { Fault, Field } from '../parts.js';
-import { bytes, plural, span } from '../text.js';
+import { plural } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
 import { ConsumerSettings } from './consumer.js';
 import { DeleteSection } from './delete_queue.js';
 import { Group } from './group.js';
+import { lossWarning } from './losses.js';
 import { CreateMissingQueue, POLICIES, createQueue } from './new_queue.js';
-import { SECTIONS, formOf, isSet, patchOf, valuesOf } from './settings.js';
+import { SECTIONS, differences, formOf, isSet, labelOf, missingField, patchOf, valuesOf } from './settings.js';
 
 /** @typedef {import('../types.js').Settings} Settings */
 /** @typedef {import('../types.js').Queue} Queue */
-/** @typedef {import('./settings.js').Values} Values */
+/** @typedef {import('./settings.js').Form} Form */
 
-const HISTORY_BYTES_DEFAULT = 2 ** 30;
+/**
+ * The edits of the form, while another tab of the queue is open.
+ * @typedef {{current?: {base: {version: number, replaced: number, form: Form}, form: Form}}} Unsaved
+ */
 
-/** @param {{queue: Queue}} props */
-export function SettingsPage({ queue }) {
+/** @param {{queue: Queue, unsaved: Unsaved}} props */
+export function SettingsPage({ queue, unsaved }) {
   if (!queue.settings) return html`<${Plain} name=${queue.name} />`;
-  return html`<${Managed} name=${queue.name} version=${queue.version ?? 0} settings=${queue.settings} />
+  return html`<${Managed} name=${queue.name} version=${queue.version ?? 0} settings=${queue.settings} unsaved=${unsaved} />
     <${ConsumerSettings} queue=${queue} />
     <${DeleteSection} name=${queue.name} />`;
 }
@@ -42,43 +46,42 @@ export function Plain({ name }) {
   </section>`;
 }
 
-/** @param {{name: string, version: number, settings: Settings}} props */
-function Managed({ name, version, settings }) {
+/** @param {{name: string, version: number, settings: Settings, unsaved: Unsaved}} props */
+function Managed({ name, version, settings, unsaved }) {
   // After a save, the page has the version `replaced` until it has refreshed.
-  const [base, setBase] = useState({ version, replaced: version, form: formOf(settings) });
-  const [form, setForm] = useState(base.form);
-  const [loss, setLoss] = useState('');
-  const changed = Object.keys(form).filter((path) => form[path] !== base.form[path]);
-  const [before, values] = [valuesOf(base.form), valuesOf(form)];
-  const json = patchOf(changed, values);
+  const [base, setBase] = useState(unsaved.current?.base ?? { version, replaced: version, form: formOf(settings) });
+  const [form, setForm] = useState(unsaved.current?.form ?? base.form);
+  // The user can go on typing while the jobs are counted, so a warning keeps the form that it describes.
+  const [loss, setLoss] = useState(/** @type {{warning: string, form: Form} | undefined} */ (undefined));
+  const changed = differences(base.form, form);
+  unsaved.current = changed.length > 0 ? { base, form } : undefined;
+  const values = valuesOf(form);
   // The restore of a backup can lower the version.
   const isStale = version !== base.version && version !== base.replaced;
   const action = useAction({
     submit: async ({ write }) => {
+      const sent = loss?.form ?? form;
+      const [paths, wanted] = [differences(base.form, sent), valuesOf(sent)];
+      const missing = missingField(paths, wanted);
+      if (missing) throw refused(missing);
       // While the warning is shown, only its button can submit.
-      if (!loss) {
-        const discarded = json.retention_s ? await retentionWarning(name, json.retention_s) : '';
-        const warnings = [
-          discarded,
-          await historyWarning(name, before, values),
-          droppingWarning(before, values),
-        ].filter(Boolean);
-        setLoss(warnings.join(' '));
-        if (warnings.length > 0) return undefined;
-      }
-      const request = write('PATCH', at`/queues/${name}`, { json, version: base.version });
-      const saved = /** @type {Required<Queue>} */ (await request.finally(() => setLoss('')));
+      const warning = loss ? '' : await lossWarning(name, valuesOf(base.form), wanted);
+      if (warning) return void setLoss({ warning, form });
+      const request = write('PATCH', at`/queues/${name}`, { json: patchOf(paths, wanted), version: base.version });
+      const saved = /** @type {Required<Queue>} */ (await request.finally(() => setLoss(undefined)));
       const fresh = formOf(saved.settings);
       setBase({ version: saved.version, replaced: base.version, form: fresh });
-      // The user may have gone on typing.
       setForm((latest) => ({
         ...fresh,
-        ...Object.fromEntries(Object.entries(latest).filter(([path, value]) => value !== form[path])),
+        ...Object.fromEntries(differences(sent, latest).map((path) => [path, latest[path]])),
       }));
-      return { notice: `Updated ${plural(changed.length, 'setting')} of ${saved.name}` };
+      const labels = differences(base.form, fresh).map(labelOf);
+      if (labels.length === 0) return { notice: `No setting of ${name} has changed` };
+      return { notice: `Updated ${plural(labels.length, 'setting')} of ${name}: ${labels.join(', ')}` };
     },
   });
   const { problem, isBusy } = action;
+  const hasConflict = isStale && changed.length > 0 && !isBusy;
   const start = () => {
     const fresh = formOf(settings);
     setBase({ version, replaced: version, form: fresh });
@@ -95,6 +98,8 @@ function Managed({ name, version, settings }) {
     event.preventDefault();
     void action.run();
   };
+  // A disabled button could not get the focus, and the dialog opens while the action is still busy.
+  const cancel = () => isBusy || setLoss(undefined);
   const input = (/** @type {import('./settings.js').SettingField} */ { path, label, kind, hint, required }) => {
     const mark = changed.includes(path) ? 'changed' : '';
     const isCheckbox = kind.control === 'checkbox';
@@ -112,86 +117,28 @@ function Managed({ name, version, settings }) {
   };
   return html`<form class="settings" onSubmit=${save}>
     ${Object.entries(SECTIONS).map(([title, fields]) => html`<${Group} title=${title} isSet=${fields.some((field) => isSet(field, form))}><div class="fields">${fields.map(input)}</div><//>`)}
+    <div class="bar" onClickCapture=${ignoreSecondClick}>
     ${
-      isStale &&
-      changed.length > 0 &&
+      hasConflict &&
       html`<p class="fault" role="alert">The settings have changed since you loaded them.
       <button type="button" onClick=${start}>Reload and discard my changes</button></p>`
     }
-    <${Fault} problem=${problem} />
-    ${problem?.code === 'queue_not_found' && problem.field === 'dead_letter_queue' && html`<${CreateMissingQueue} name=${values.dead_letter_queue} created=${action.clear} />`}
-    <div class="buttons bar" onClickCapture=${ignoreSecondClick}>
+    <${Fault} problem=${hasConflict && problem?.code === 'conflict' ? undefined : problem} />
+    <div class="buttons">
+      ${problem?.code === 'queue_not_found' && problem.field === 'dead_letter_queue' && html`<${CreateMissingQueue} name=${values.dead_letter_queue} created=${action.clear} />`}
       ${changed.length > 0 && html`<button type="button" onClick=${start}>Undo</button>`}
       <button class="first" disabled=${changed.length === 0} aria-disabled=${isBusy}>${changed.length ? `Save ${plural(changed.length, 'change')}` : 'No changes'}</button>
+    </div>
     </div>
   </form>
   ${
     loss &&
-    html`<${Dialog} title=${`Discard jobs in ${name}?`} close=${() => setLoss('')} isLocked=${isBusy}>
-    <p>${loss} <strong>This cannot be undone.</strong></p>
+    html`<${Dialog} title=${`Discard jobs in ${name}?`} close=${cancel} isLocked=${isBusy}>
+    <p>${loss.warning} <strong>This cannot be undone.</strong></p>
     <div class="buttons">
-      <button type="button" autofocus disabled=${isBusy} onClick=${() => setLoss('')}>Cancel</button>
+      <button type="button" autofocus aria-disabled=${isBusy} onClick=${cancel}>Cancel</button>
       <button type="button" class="danger" aria-disabled=${isBusy} onClick=${save}>Save and discard</button>
     </div>
   <//>`
   }`;
-}
-
-/**
- * Describes the messages that a retention period would discard; empty if there are none.
- * @param {string} name
- * @param {number} seconds
- */
-async function retentionWarning(name, seconds) {
-  const start = `A retention of ${span(seconds)} discards`;
-  try {
-    const { discards, discards_soon: soon } = await preview('POST', at`/queues/${name}/preview`, {
-      json: { settings: { retention_s: seconds } },
-    });
-    const parts = [
-      discards && `${plural(discards, 'job')} now`,
-      soon && `${plural(soon, 'job')} within a minute unless delivered`,
-    ];
-    return discards || soon ? `${start} ${parts.filter(Boolean).join(', and ')}.` : '';
-  } catch (error) {
-    if (problemOf(error).code === 'unanswered') return `${start} all older jobs, which could not be counted.`;
-    throw error;
-  }
-}
-
-/**
- * Which history records a change deletes; empty if none.
- * @param {string} name
- * @param {Values} from
- * @param {Values} to
- */
-async function historyWarning(name, from, to) {
-  if (!from.history_s) return '';
-  if (!to.history_s) return 'Turning history off deletes all records of finished jobs, including failed ones.';
-  const size = (/** @type {Values} */ form) => Number(form.history_bytes || HISTORY_BYTES_DEFAULT);
-  // Until an upgrade is finished, failed jobs without a period go with the other records.
-  const isShorter = to.history_s < from.history_s || to.failed_history_s !== from.failed_history_s;
-  const json = { settings: { failed_history_s: null } };
-  const mayExpire = isShorter && !(await preview('POST', at`/queues/${name}/preview`, { json })).keeps_failed_jobs;
-  const failedPeriod = (/** @type {Values} */ form) =>
-    Math.max(form.history_s, form.failed_history_s ?? (mayExpire ? 0 : Infinity));
-  const parts = [
-    to.history_s < from.history_s && `records older than ${span(to.history_s)}`,
-    failedPeriod(to) < failedPeriod(from) && `failed jobs older than ${span(failedPeriod(to))}`,
-    size(to) < size(from) && `the oldest records beyond ${bytes(size(to))}`,
-  ].filter(Boolean);
-  const kept = failedPeriod(to) === Infinity ? 'until they are resolved' : `for up to ${span(failedPeriod(to))}`;
-  const exception = failedPeriod(to) > to.history_s ? ` Failed jobs are still kept ${kept}.` : '';
-  return parts.length ? `Reducing history deletes ${parts.join(', and ')}.${exception}` : '';
-}
-
-/**
- * A warning if the queue begins to discard the messages that fail; otherwise empty.
- * @param {Values} from
- * @param {Values} to
- */
-function droppingWarning(from, to) {
-  const drops = (/** @type {Values} */ form) =>
-    form.max_retries !== null && !form.dead_letter_queue && form.exhausted === 'drop';
-  return drops(to) && !drops(from) ? 'Jobs that exhaust their retries will be discarded instead of kept.' : '';
 }

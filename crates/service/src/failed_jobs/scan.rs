@@ -66,6 +66,8 @@ pub(super) struct Conditions {
     pub(super) period: Option<Range<u64>>,
     /// The most jobs in a page. Default: [`PAGE_JOBS_MAX`].
     pub(super) limit: Option<usize>,
+    /// The time at which the filter measures a job's age. Default: now.
+    pub(super) aged_at: Option<Timestamp>,
 }
 
 /// The position from which a scan continues. A scan proceeds by job ID across all segments, so it
@@ -429,9 +431,10 @@ impl QueueHistory<'_> {
         // A resend reports the messages that lack a body, and so may match. A dismissal must not
         // guess.
         let matches_without_body = || conditions.outcome.is_some() || filter.matches_body(&[]);
+        let aged_at = conditions.aged_at.unwrap_or(self.now);
         let matches = has_outcome
             && self.is_in_period(record.at, conditions)
-            && filter.matches(&message_view(self.queue, record, exit), self.now)
+            && filter.matches(&message_view(self.queue, record, exit), aged_at)
             && identity::matches(&stored, filter).unwrap_or_else(matches_without_body);
         matches.then(|| FinishedJob {
             id: record.job,
@@ -452,6 +455,11 @@ impl QueueHistory<'_> {
 }
 
 impl Cursor {
+    /// Returns when the scan began, if that is known.
+    pub(super) fn began_at(self) -> Option<Timestamp> {
+        (self.began_at != Timestamp(0)).then_some(self.began_at)
+    }
+
     /// Returns the cursor with which this scan began.
     pub(super) fn rewound(self) -> Self {
         Self {

@@ -32,11 +32,14 @@ pub(super) async fn select(
     }
     let (since, until) = (selection.since.as_deref(), selection.until.as_deref());
     let check_limit = |limit| check_range("limit", limit, 1..=PAGE_JOBS_MAX);
+    let cursor = parse_cursor(selection)?.map(|(position, _)| position);
     let conditions = Conditions {
         outcome,
         filter: selection.filter.clone().check()?,
         period: Some(parse_period(since, until)?),
         limit: selection.limit.map(check_limit).transpose()?,
+        // Otherwise a job that was too young for the dry run could be selected afterwards.
+        aged_at: cursor.and_then(Cursor::began_at),
     };
     let ids = selection.ids.as_deref().map(parse_ids).transpose()?;
     // If `all` is set, ignore an empty `ids`, because generated API clients send an unset list as
@@ -56,7 +59,6 @@ pub(super) async fn select(
             "specify ids, a filter or a period, or select every job with \"all\": true",
         ));
     }
-    let cursor = parse_cursor(selection)?.map(|(position, _)| position);
     let read = move |history: &QueueHistory<'_>| {
         let cursor = cursor.unwrap_or_else(|| history.start());
         let (jobs, next): (Vec<_>, _) = match ids {

@@ -88,11 +88,17 @@ pub(crate) async fn copy(
     if edit.if_unresolved {
         require_unresolved(&mut draft.message)?;
     }
+    // The new labels may repeat those that the queue has found in the old body.
+    replace_labels(&mut draft, &edit, &id)?;
     if let Some(text) = &edit.body_base64 {
         replace_body(cx.local, &mut draft, managed, &decode_body(text)?)?;
     }
-    edit_attributes(&mut draft, &edit, &id)?;
-    let message = draft.message;
+    let mut message = draft.message;
+    message.delay_ms = u64::from(edit.delay_s.unwrap_or(0)) * 1_000;
+    if let Some(key) = &edit.key {
+        check_length("key", key, 0..=limits::KEY_BYTES_MAX)?;
+        message.key = (!key.is_empty()).then(|| key.clone());
+    }
     if !managed && (message.key.is_some() || !message.labels.is_empty()) {
         return Err(Problem::plain_tube(target.as_str()));
     }
@@ -239,13 +245,8 @@ fn replace_body(
     Ok(())
 }
 
-fn edit_attributes(draft: &mut Draft, edit: &MessageEdit, id: &str) -> Result<(), Problem> {
+fn replace_labels(draft: &mut Draft, edit: &MessageEdit, id: &str) -> Result<(), Problem> {
     let message = &mut draft.message;
-    message.delay_ms = u64::from(edit.delay_s.unwrap_or(0)) * 1_000;
-    if let Some(key) = &edit.key {
-        check_length("key", key, 0..=limits::KEY_BYTES_MAX)?;
-        message.key = (!key.is_empty()).then(|| key.clone());
-    }
     if let Some(labels) = &edit.labels {
         message.labels = check_labels(labels.clone())?;
         // As in a resend, this label is left out if it does not fit.

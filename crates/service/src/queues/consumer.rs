@@ -324,9 +324,9 @@ pub(crate) fn set_receiver(
         consumer.added_concurrency = before.added_concurrency;
     } else {
         consumer.id_prefix = StoredConsumer::random_id_prefix();
+        consumer.added_concurrency = policy.concurrency.is_none();
+        policy.concurrency.get_or_insert(CONCURRENCY_DEFAULT);
     }
-    consumer.added_concurrency |= policy.concurrency.is_none();
-    policy.concurrency = policy.concurrency.or(Some(CONCURRENCY_DEFAULT));
     let unchanged = before
         .as_ref()
         .filter(|previous| previous.url == url && previous.stopped.is_none());
