@@ -322,6 +322,7 @@ fn row(schedule: Schedule) -> [String; 5] {
     let next = match (schedule.paused, next_times(&schedule).first()) {
         (true, _) => "paused".to_owned(),
         (_, Some(time)) => time.clone(),
+        (_, None) if schedule.cron.is_some() => "unknown".to_owned(),
         (_, None) if schedule.last_at.is_none() && schedule.error.is_some() => "overdue".to_owned(),
         (_, None) => "finished".to_owned(),
     };

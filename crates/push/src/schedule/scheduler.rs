@@ -190,6 +190,15 @@ fn pending_updates(
                 sends_message: false,
             };
             updates.push((name.clone(), Some(update)));
+        } else if !schedule.paused
+            && schedule.next.is_some_and(|due| due <= now)
+            && let Err(error) = schedule.timing.next_after(now, rules)
+        {
+            // Only a change of the schedule or of the zone rules can help.
+            let retry_at = Instant::now() + MAINTENANCE_INTERVAL;
+            if cached.retry_at.replace(retry_at).is_none() {
+                tracing::warn!(schedule = name, %error, "cannot compute the next run");
+            }
         }
     }
     updates

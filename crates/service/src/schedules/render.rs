@@ -33,7 +33,7 @@ pub(super) fn schedule(
         schedule.next_times(now, NEXT_SHOWN, push.zone_rules())
     };
     let last = schedule.last.as_ref();
-    let failure = diagnose(local, name, schedule, now);
+    let failure = diagnose(local, push, name, schedule, now);
     let failed = failure
         .as_ref()
         .filter(|diagnosis| diagnosis.has_failed)
@@ -96,13 +96,22 @@ struct Failure {
 }
 
 /// Explains why a schedule does not work, or returns `None` if no problem is known. The reason is
-/// not stored, but derived from the state of its queue.
+/// not stored, but derived from its timing and the state of its queue.
 fn diagnose(
     local: &LocalQueues,
+    push: &Push,
     name: &str,
     schedule: &StoredSchedule,
     now: i64,
 ) -> Option<Failure> {
+    let is_due = schedule.next.is_some_and(|next| next <= now) && !schedule.paused;
+    // Another release, or a node with other time zones, may have accepted it.
+    if let Err(error) = schedule.timing.next_after(now, push.zone_rules()) {
+        return Some(Failure {
+            error: format!("cannot compute the next run: {error}"),
+            has_failed: is_due,
+        });
+    }
     let queue = TubeName::parse(schedule.queue.as_bytes()).ok()?;
     let message = Message::new(
         schedule.message.body(),
@@ -121,22 +130,27 @@ fn diagnose(
         )
     });
     let (refusal, failed, annotations, error) = state.ok()?;
-    if let (Some(refusal), Some(next)) = (refusal, schedule.next) {
+    if let Some(refusal) = refusal.filter(|_| schedule.next.is_some()) {
         return Some(Failure {
             error: format!(
                 "cannot send to the queue {queue}: {}",
                 local.send_problem(&queue, &message, refusal).detail()
             ),
-            has_failed: next <= now && !schedule.paused,
+            has_failed: is_due,
         });
     }
     // Only the totals of the schedule's own queue reflect its messages. Another queue may have
     // other producers.
-    let failed = failed.filter(|_| schedule_queue_name(name).is_ok_and(|own| own == queue))?;
-    let stopped = Annotations::read(&annotations?).consumer?.stopped;
-    let cause = stopped
-        .or(error)
-        .or_else(|| local.push().ok()?.last_error(&queue));
+    schedule_queue_name(name).ok().filter(|own| *own == queue)?;
+    let annotations = Annotations::read(&annotations?);
+    let Some(consumer) = annotations.consumer else {
+        return annotations.of_schedule.then(|| Failure {
+            error: format!("no run is delivered, because {queue} has no webhook: set the URL again"),
+            has_failed: false,
+        });
+    };
+    let failed = failed?;
+    let cause = (consumer.stopped.or(error)).or_else(|| push.last_error(&queue));
     let cause = cause.or_else(|| failed.then(|| format!("see the queue {queue}")))?;
     Some(Failure {
         error: format!("the webhook was not delivered: {cause}"),

@@ -225,3 +225,23 @@ fn a_one_time_schedule_that_was_paused_at_its_time_expires() {
     assert!(!is_expired(&schedule, DAY));
     assert!(is_expired(&schedule, 8 * DAY));
 }
+
+#[test]
+fn a_due_schedule_that_cannot_be_evaluated_is_tried_again_later() {
+    let timing = Timing::Cron {
+        cron: "* * * * 5#2L".to_owned(),
+        zone: "UTC".to_owned(),
+    };
+    let entry = CachedSchedule {
+        version: 1,
+        schedule: Schedule {
+            timing,
+            ..every_minute(MissedRunPolicy::Once, 0)
+        },
+        retry_at: None,
+        is_checked: false,
+    };
+    let mut cached = BTreeMap::from([("report".to_owned(), entry)]);
+    assert!(pending_updates(&mut cached, HOUR, true, &ZoneRules::default()).is_empty());
+    assert!(cached["report"].retry_at > Some(Instant::now()));
+}
