@@ -133,7 +133,7 @@ def check_needrestart() -> None:
 def check_python():
     ruff = "--no-cache --config pyproject.toml . ../sbom.py"
     with tempfile.TemporaryDirectory() as cache:
-        for words in (f"ruff check {ruff}", f"ruff format --check {ruff}", f"mypy --cache-dir={cache}", "unittest test_chart test_load test_proxy"):
+        for words in (f"ruff check {ruff}", f"ruff format --check {ruff}", f"mypy --cache-dir={cache}", "unittest test_chart test_load test_proxy test_volumes"):
             run(sys.executable, "-m", *words.split(), cwd=DEPLOY / "tests")
 
 

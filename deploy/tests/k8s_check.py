@@ -11,6 +11,7 @@ afterwards. Environment variables:
   TEST_IMAGE    an image with sh, nc and wget
   RCLONE_IMAGE  an image with rclone, sh, sort and tail
   S3_IMAGE      an image with SeaweedFS's weed
+  TRELLIS       the binary for this machine, which must also have haproxy and reach the node ports; needed for outside_workers
   CLIENTS       the number of producers on each queue (2); there are twice as many workers
   STORIES       the names of the tests to run, instead of all
   POWER_OFF     a command that switches off the machine {node}, or number {n}; needed for power_cut and the proxy's tests
@@ -31,7 +32,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from k8s import changes, disasters, failures, installations, previous, production, proxies, quick_start, shards, sidecar, teams
+from k8s import changes, disasters, failures, installations, outside, previous, production, proxies, quick_start, shards, sidecar, teams
 from k8s.clients import OPEN_API, Load, no_http_errors, report_loads, start_loads
 from k8s.commands import CheckError
 from k8s.release import Release, machines, namespace, volumes_can_grow
@@ -75,14 +76,17 @@ STANDALONE: list[Test] = [
     installations.two_machines,
     installations.tainted_machine,
     installations.api_locked,
+    installations.kept_volumes,
     installations.subchart,
     installations.kustomized,
     sidecar.proxy_sidecar,
     proxies.proxy_service,
+    outside.outside_workers,
     teams.two_teams,
     disasters.restore,
     disasters.damaged_backup,
     disasters.restore_from_outside,
+    disasters.restore_elsewhere,
     disasters.restore_from_bucket,
     disasters.stuck_backup,
     disasters.recovery,
@@ -95,6 +99,7 @@ STANDALONE: list[Test] = [
 NEEDS: dict[Test, str] = {
     failures.power_cut: "POWER_OFF",
     sidecar.proxy_sidecar: "POWER_OFF",
+    outside.outside_workers: "TRELLIS POWER_OFF",
     proxies.proxy_service: "OLD_IMAGE POWER_OFF CUT_OFF",
     previous.from_previous_release: "OLD_IMAGE",
     proxies.upgrade_and_roll_back: "OLD_IMAGE",

@@ -15,6 +15,7 @@ from rendering import CHART, DEPLOY, PRODUCTION, Json, RefusedError, render
 SECURED: Json = {"api": {"enabled": True}, "accessSecret": "access", "tls": {"secret": "tls", "clients": True}}
 CLIENT_CA: Json = {**SECURED, "tls": SECURED["tls"] | {"clientCaSecret": "teams"}}
 BACKUPS: Json = {"accessSecret": "access", "backup": {"claim": "backups", "schedule": "@daily", "tokenSecret": "t", "restore": "latest"}}
+RANGES: Json = {"sourceRanges": ["203.0.113.0/24"]}
 TRANSFERS: Json = {"upload": {"image": "up"}, "download": {"image": "down"}}
 
 # The values of chart 0.1.0. `helm upgrade --reuse-values` from it supplies no others.
@@ -109,7 +110,7 @@ class Settings(unittest.TestCase):
 
     def test_values_added_later_may_be_absent(self) -> None:
         defaults = yaml.safe_load((CHART / "values.yaml").read_text())
-        values: Json = {**SECURED, **BACKUPS, "loadBalancer": {"enabled": True}}
+        values: Json = {**SECURED, **BACKUPS, "loadBalancer": {"enabled": True, **RANGES}}
         without = values | dict.fromkeys(defaults.keys() - FIRST_VALUES[""].split())
         for key in ("loadBalancer", "tls", "backup"):
             without[key] = values[key] | dict.fromkeys(defaults[key].keys() - FIRST_VALUES[key].split())
@@ -128,7 +129,7 @@ class Security(unittest.TestCase):
             {},
             {"service": {"type": "NodePort"}},
             {"ingress": {"enabled": True, "host": "a"}},
-            {"loadBalancer": {"enabled": True, "api": True}},
+            {"loadBalancer": {"enabled": True, "api": True, **RANGES}},
             {"env": [{"name": "TRELLIS_ADMIN_ACCESS", "value": "/own"}]},
         ]
         for values in ways:
@@ -155,8 +156,28 @@ class Security(unittest.TestCase):
 
     def test_load_balancer_publishes_the_chosen_ports(self) -> None:
         for choice, expected in (({}, [11300, 11304]), ({"plaintext": False, "api": True}, [11304, 11303])):
-            service = render({**SECURED, "loadBalancer": {"enabled": True, **choice}})["Service/trellis-external"]
+            service = render({**SECURED, "loadBalancer": {"enabled": True, **RANGES, **choice}})["Service/trellis-external"]
             self.assertEqual([port["port"] for port in service["spec"]["ports"]], expected)
+
+    def test_every_balancer_needs_source_ranges_unless_all_its_ports_authenticate(self) -> None:
+        only_tls: Json = {"enabled": True, "plaintext": False}
+        exposed: list[Json] = [
+            {"loadBalancer": {"enabled": True}},
+            {"service": {"type": "LoadBalancer"}},
+            {**SECURED, "loadBalancer": only_tls},
+            {**CLIENT_CA, "loadBalancer": {"enabled": True}},
+            {**CLIENT_CA, "loadBalancer": only_tls | {"api": True}, "config": {"api_auth": "none"}},
+            {**CLIENT_CA, "loadBalancer": only_tls, "env": [{"name": "TRELLIS_TLS_CLIENTS", "value": "any"}]},
+        ]
+        for values in exposed:
+            with self.subTest(values):
+                with self.assertRaisesRegex(RefusedError, "0.0.0.0/0"):
+                    render(values)
+                manifests = render(values | {"loadBalancer": values.get("loadBalancer", {}) | RANGES}).values()
+                balancers = [found["spec"] for found in manifests if found.get("spec", {}).get("type") == "LoadBalancer"]
+                self.assertEqual([spec["loadBalancerSourceRanges"] for spec in balancers], [RANGES["sourceRanges"]])
+        render({**CLIENT_CA, "loadBalancer": only_tls | {"api": True}})
+        render({**SECURED, "service": {"type": "LoadBalancer"}, "config": {"listen_auth": "remote"}})
 
     def test_certificate_and_api_know_all_names(self) -> None:
         tls = {"issuer": {"name": "ca"}, "extraNames": ["queues.example.com"]}
@@ -177,6 +198,8 @@ class Security(unittest.TestCase):
             ({**SECURED, "ingress": {"enabled": True}}, "ingress.host"),
             ({"loadBalancer": {"enabled": True, "plaintext": False}}, "no port"),
             ({"tls": {"secret": "tls", "required": True}}, "tls.clients"),
+            ({"backup": {"verify": "latest"}}, "backup.verify needs backup.storage.size"),
+            ({"backup": {"verify": "latest", "claim": "a"}, "upgradeCheck": {"enabled": False}}, "upgradeCheck.enabled"),
             ({"recovery": {"pod": "trellis-1"}}, "together"),
             ({"recovery": {"force": True}}, "recovery.force=false"),
             ({"recovery": {"pod": "trelis-1", "cluster": "ab"}}, "must be trellis-0"),

@@ -2,16 +2,14 @@
 
 import json
 import re
-import shutil
-import tempfile
 import unittest
-from pathlib import Path
 
 import yaml
 
 from k8s.manual import procedure
-from rendering import CHART, DEPLOY, Json, RefusedError, render
+from rendering import CHART, DEPLOY, Json, RefusedError, render, render_beside
 
+BALANCED: Json = {"loadBalancer": {"enabled": True, "sourceRanges": ["203.0.113.0/24"]}}
 ON: Json = {"proxy": {"enabled": True}}
 SECURED: Json = {"api": {"enabled": True}, "accessSecret": "access", "tls": {"secret": "tls", "clients": True}}
 MONITORED: Json = {"monitoring": {part: {"enabled": True} for part in ("serviceMonitor", "rules", "dashboard")}}
@@ -46,24 +44,13 @@ def ports_open_to(policy: Json, labels: Json) -> set[str]:
 
 
 def render_with_notes(values: Json, *installed: Json) -> tuple[dict[str, Json], str]:
-    """Renders a copy of the chart, in which `lookup` finds these objects by their kind."""
-    with tempfile.TemporaryDirectory() as directory:
-        chart = Path(shutil.copytree(CHART, Path(directory, "trellis")))
-        for found in installed:
-            (chart / f"{found['kind']}.json").write_text(json.dumps(found))
-        for template in (chart / "templates/_proxy.tpl", chart / "templates/priorityclass.yaml"):
-            lookup = r'lookup "apps/v1" "(\w+)" \S+ (\.|\([^)]*\))'
-            template.write_text(re.sub(lookup, r'($.Files.Get "\1.json" | default "{}" | fromJson)', template.read_text()))
-        (chart / "templates/notes.yaml").write_text(
-            '{kind: Notes, metadata: {name: notes}, text: {{ include "trellis/templates/NOTES.txt" . | toJson }} }'
-        )
-        manifests = render(values, chart=chart)
+    manifests = render_beside(values, installed)
     return manifests, manifests["Notes/notes"]["text"]
 
 
 class Objects(unittest.TestCase):
     def test_the_proxy_is_off_by_default_and_changes_only_the_test_and_the_alerts(self) -> None:
-        values = {**SECURED, **MONITORED, "groups": ["trellis-b"], "loadBalancer": {"enabled": True}}
+        values = {**SECURED, **MONITORED, **BALANCED, "groups": ["trellis-b"]}
         without = render(values)
         manifests = render(values | ON)
         kinds = ("DaemonSet", "Service", "ServiceAccount", "NetworkPolicy", "ServiceMonitor")
@@ -72,7 +59,7 @@ class Objects(unittest.TestCase):
         self.assertEqual(render(values | {"proxy": None}), without)
 
     def test_the_service_leads_to_the_proxy_on_the_same_machine(self) -> None:
-        manifests = render(ON | {"fullnameOverride": "queue", "service": {"type": "LoadBalancer"}})
+        manifests = render(ON | BALANCED | {"fullnameOverride": "queue", "service": {"type": "LoadBalancer"}})
         service = manifests["Service/queue-proxy"]["spec"]
         pod = manifests["DaemonSet/queue-proxy"]["spec"]["template"]
         self.assertEqual((service["type"], service["internalTrafficPolicy"], service["ports"][0]["port"]), ("ClusterIP", "Local", 11300))
@@ -85,7 +72,7 @@ class Objects(unittest.TestCase):
         self.assertNotIn("proxy", render_with_notes({})[1])
 
     def test_nothing_for_the_nodes_selects_a_proxy(self) -> None:
-        manifests = render({**ON, **MONITORED, "loadBalancer": {"enabled": True}, "podLabels": {"a": "b"}})
+        manifests = render({**ON, **MONITORED, **BALANCED, "podLabels": {"a": "b"}})
         labels = manifests[DAEMON_SET]["spec"]["template"]["metadata"]["labels"]
         selectors = [manifests[f"{kind}/trellis"]["spec"]["selector"] for kind in ("StatefulSet", "PodDisruptionBudget")]
         selectors += [{"matchLabels": manifests[f"Service/trellis{suffix}"]["spec"]["selector"]} for suffix in ("", "-peers", "-external")]
@@ -105,7 +92,7 @@ class Objects(unittest.TestCase):
 
     def test_absent_values_have_their_defaults(self) -> None:
         defaults = yaml.safe_load((CHART / "values.yaml").read_text())["proxy"]
-        self.assertEqual(render({"proxy": dict.fromkeys(defaults) | {"enabled": True}}), render(ON))
+        self.assertEqual(render({"proxy": dict.fromkeys(defaults) | {"enabled": True}}), render(with_proxy(affinity=None)))
 
     def test_long_release_names_fit(self) -> None:
         for name in render(ON, release="r" * 53):
@@ -129,14 +116,15 @@ class Objects(unittest.TestCase):
         self.assertGreater(spec["terminationGracePeriodSeconds"], 600)
         self.assertEqual(container["resources"]["limits"], {"memory": "2Gi"})
 
-    def test_no_affinity_admits_a_serverless_machine(self) -> None:
+    def test_the_default_affinity_avoids_serverless_machines_and_can_be_replaced_or_removed(self) -> None:
         required = "requiredDuringSchedulingIgnoredDuringExecution"
         [default] = proxy_pod(ON)["spec"]["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"]
         self.assertIn({"key": "eks.amazonaws.com/compute-type", "operator": "NotIn", "values": ["fargate"]}, default["matchExpressions"])
         pools = [{"key": pool, "operator": "Exists"} for pool in ("web", "batch")]
         own = {"nodeAffinity": {required: {"nodeSelectorTerms": [{"matchExpressions": [pool]} for pool in pools]}}}
         terms = proxy_pod(with_proxy(affinity=own))["spec"]["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"]
-        self.assertEqual(terms, [{"matchExpressions": [pool, *default["matchExpressions"]]} for pool in pools])
+        self.assertEqual(terms, [{"matchExpressions": [pool]} for pool in pools])
+        self.assertNotIn("affinity", proxy_pod(with_proxy(affinity=None))["spec"])
 
     def test_helm_test_runs_beside_a_proxy_and_uses_it(self) -> None:
         nodes = {"nodeSelector": {"pool": "queue"}, "tolerations": [{"key": "queue"}]}
@@ -212,7 +200,10 @@ class Priority(unittest.TestCase):
 
     def test_the_class_stays_for_the_pods_below_a_partition(self) -> None:
         nodes = render({})["StatefulSet/trellis"]
-        installed = (nodes | {"status": {"currentRevision": "old"}}, {"kind": "ControllerRevision", "data": nodes})
+        installed = (
+            nodes | {"status": {"currentRevision": "old"}},
+            {"kind": "ControllerRevision", "metadata": {"name": "old"}, "data": nodes},
+        )
         for partition, is_kept in ((2, True), (0, False)):
             manifests, _ = render_with_notes({"priorityClassName": "high", "partition": partition}, *installed)
             self.assertEqual(f"PriorityClass/{OWN_CLASS}" in manifests, is_kept)

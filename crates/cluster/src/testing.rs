@@ -80,7 +80,9 @@ impl Identity for MemoryIdentity {
             IdentityChange::Name(name) => record.name = name,
             IdentityChange::FormerAddress(address) => record.former_address = address,
             IdentityChange::InitialMembersJoined => record.awaits_initial_members = false,
-            IdentityChange::ForgetFormerMember(name) => { record.former_members.retain(|member| member.name != name); }
+            IdentityChange::ForgetFormerMember(name) => {
+                record.former_members.retain(|member| member.name != name);
+            }
             IdentityChange::RanWithoutPeers => record.has_run_without_peers = true,
             IdentityChange::Admission(secret, known_peers) => {
                 record.secret = Some(secret);

@@ -28,7 +28,7 @@ accessSecret: trellis-access
 backup:
   schedule: "0 3 * * *" # UTC
   keep: 7
-  storage: {size: 10Gi}
+  storage: {size: 10Gi, className: ""}
   tokenSecret: trellis-access
 
 # These need the Prometheus Operator. Add the labels that your Prometheus selects, such as {release: prometheus}.

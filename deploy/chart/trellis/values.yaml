@@ -12,7 +12,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Replaces the release name in object names.
+# Replaces the release name in object names. It cannot change after the installation, because the volumes are named after it.
 fullnameOverride: ""
 
 # Server settings (docs/reference/settings.md), such as {log_format: json, body_bytes_max: 1048576}. They override the settings that
@@ -37,6 +37,7 @@ resources:
 
 # The Service for clients inside the cluster.
 service:
+  # ClusterIP, NodePort, or LoadBalancer, to which loadBalancer.sourceRanges applies.
   type: ClusterIP
   # For all Services: SingleStack, PreferDualStack or RequireDualStack. Dual-stack needs `ipv6: true`.
   ipFamilyPolicy: ""
@@ -60,10 +61,17 @@ proxy:
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 1Gi}
-  # By default, every Linux machine gets a proxy, whatever its taints. Fargate and virtual kubelets never do. Pods on a machine
-  # without one cannot use the Service.
+  # By default, every Linux machine gets a proxy, whatever its taints. Pods on a machine without one cannot use the Service.
   nodeSelector: {}
-  affinity: {}
+  # Fargate and virtual kubelets run no DaemonSet, so `--wait` would wait for them forever. Set this to null on GKE Autopilot,
+  # which refuses these keys.
+  affinity:
+    nodeAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        nodeSelectorTerms:
+          - matchExpressions:
+              - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+              - {key: type, operator: NotIn, values: [virtual-kubelet]}
   tolerations:
     - operator: Exists
   # Defaults to the nodes' class. It must be above the applications', so that a full machine makes room for its proxy.
@@ -89,7 +97,7 @@ ingress:
 loadBalancer:
   enabled: false
   annotations: {}
-  # The beanstalkd protocol has no authentication, so restrict who can connect.
+  # The networks that may connect. Required unless every published port authenticates its clients; 0.0.0.0/0 admits everyone.
   sourceRanges: []
   externalTrafficPolicy: Cluster
   # Publish the plaintext beanstalkd port, 11300. The TLS port, 11304, is published with tls.clients.
@@ -173,7 +181,10 @@ backup:
   # A Secret whose `token` has the `backup` permission.
   tokenSecret: ""
   # "latest" or a file name. While it is set, only the first node runs, and restores this backup if its volume is empty.
+  # In an installation, "-" restores the file that `kubectl attach` sends.
   restore: ""
+  # "latest" or a file name. An upgrade is refused unless this backup is valid. Nothing is restored.
+  verify: ""
   # Containers that copy /backups to object storage after each backup, and fetch into it before a restore. Each takes the fields of
   # a Kubernetes container, and is enabled by `image`. See deploy/examples/backup-rclone.yaml.
   upload: {}

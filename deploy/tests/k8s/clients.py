@@ -77,15 +77,23 @@ class Load:
         self.reported = 0
         # A worker needs two writes for each job, so fewer workers would build up a backlog.
         producers = int(os.environ.get("CLIENTS", "2"))
-        start_pod(release, name, SCRIPTS / script, f"/scripts/{script}", address, str(producers), str(2 * producers), tube=tube, **spec)
+        self.output = self.start([address, str(producers), str(2 * producers)], tube, **spec)
         self.reader = threading.Thread(target=self._follow, daemon=True)
         self.reader.start()
         self.wait_for_puts()
 
+    def start(self, arguments: list[str], tube: str, **spec: Any) -> subprocess.Popen[str]:
+        """Starts the script, and returns a process that prints its output."""
+        start_pod(self.release, self.name, SCRIPTS / self.script, f"/scripts/{self.script}", *arguments, tube=tube, **spec)
+        return subprocess.Popen(command(*self.release.kubectl_line("logs", "--follow", self.name)), stdout=subprocess.PIPE, text=True)
+
+    def stop(self) -> None:
+        self.release.kubectl("exec", self.name, "--", "python3", "-c", "import os; os.kill(1, 15)")
+        self.release.kubectl("wait", f"pod/{self.name}", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=300s")
+
     def _follow(self) -> None:
-        line = command(*self.release.kubectl_line("logs", "--follow", self.name))
-        with subprocess.Popen(line, stdout=subprocess.PIPE, text=True) as logs:
-            for at, kind, *rest in map(str.split, logs.stdout or []):
+        with self.output:
+            for at, kind, *rest in map(str.split, self.output.stdout or []):
                 self.events.append((float(at), kind, rest))
 
     def wait_for_puts(self) -> None:
@@ -111,8 +119,7 @@ class Load:
 
     def finish(self) -> str:
         """Stops the producers and lets the workers empty the queue. Every acknowledged job must have been delivered."""
-        self.release.kubectl("exec", self.name, "--", "python3", "-c", "import os; os.kill(1, 15)")
-        self.release.kubectl("wait", f"pod/{self.name}", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=300s")
+        self.stop()
         self.reader.join()
         put = {rest[0] for _, kind, rest in self.events if kind == "put"}
         delivered = collections.Counter(rest[0] for _, kind, rest in self.events if kind == "got")

@@ -2,13 +2,14 @@
 
 import json
 import os
+import re
 
 from .clients import Client
 from .commands import expect, run_binary, wait
 from .credentials import create_token, without_docker
 from .manual import code_block, fill_in, interrupt, procedure
 from .object_storage import rclone_flags, start_server
-from .release import Release
+from .release import Release, namespace
 from .terminal import Terminal, open_terminal
 
 BACKUPS = "accessSecret=access,backup.tokenSecret=token,backup.schedule=@yearly"
@@ -37,7 +38,7 @@ def back_up(release: Release, job: str) -> None:
 
 
 def restore_script(name: str = "latest") -> str:
-    return fill_in(procedure("k8s-restore"), {"backup.restore=latest": f"backup.restore={name}"})
+    return fill_in(procedure("k8s-restore"), {f"backup.{value}=latest": f"backup.{value}={name}" for value in ("verify", "restore")})
 
 
 def undo_script(name: str) -> str:
@@ -59,6 +60,9 @@ def restore(release: Release) -> None:
     release.expect_refused_upgrade("backup.restore=latest", "quorum")
     with open_terminal(release) as terminal:
         terminal.expect_refusal(WRONG_NAME, restore_script(WRONG_NAME))
+        client.expect_jobs()
+        # The backup can still be named wrongly after its check.
+        terminal.expect_refusal(WRONG_NAME, interrupt(restore_script(WRONG_NAME), before="kubectl delete statefulset")[1])
         first_part, second_part = interrupt(restore_script(), before="helm upgrade")
         terminal.run(second_part)
         client.expect_jobs()
@@ -92,7 +96,7 @@ def restore(release: Release) -> None:
 
 
 def damaged_backup(release: Release) -> None:
-    """The newest backup has a flipped bit. Its restore is refused before a volume is deleted, and names the one to use."""
+    """The newest backup has a flipped bit. Its restore is refused while the cluster still runs, and names the one to use."""
     client = install_with_backups(release, count=1)
     back_up(release, "valid")
     backed_up = dict(client.jobs)
@@ -115,8 +119,9 @@ def damaged_backup(release: Release) -> None:
     release.kubectl("delete", "pod/writer", "--now")
     with open_terminal(release) as terminal:
         terminal.expect_refusal(f"newest valid backup is /backups/{valid}", restore_script())
-        terminal.expect_refusal("damaged.trellis", interrupt(restore_script("damaged.trellis"), before="backup.restore=damaged")[1])
-        terminal.run(interrupt(restore_script(valid), before=f"backup.restore={valid}")[1])
+        terminal.expect_refusal("damaged.trellis", restore_script("damaged.trellis"))
+        client.expect_jobs()
+        terminal.run(restore_script(valid))
     client.jobs = backed_up
     client.expect_jobs()
 
@@ -155,6 +160,25 @@ def restore_from_outside(release: Release) -> None:
     client.expect_jobs()
 
 
+def restore_elsewhere(release: Release) -> None:
+    """A backup is tried in a new namespace, while its cluster keeps running."""
+    client = install_with_backups(release, count=1)
+    back_up(release, "first")
+    backed_up = dict(client.jobs)
+    client.put_jobs()
+    download = re.sub(r"(?m)^.*# upload a file\n", "", procedure("k8s-backup-tools"))
+    with namespace(f"{release.namespace}-copy") as copy, open_terminal(release) as terminal:
+        output = terminal.run(download + fill_in(procedure("k8s-try-backup"), {"jobs-test": copy.namespace}))
+        expect(str(len(backed_up)) in output.splitlines()[-1], f"the procedure does not show the restored jobs: {output}")
+        reader = Client(copy)
+        reader.jobs = backed_up
+        reader.expect_jobs()
+        copy.kill("trellis-0")
+        copy.wait_healthy(1)
+        reader.expect_jobs()
+    client.expect_jobs()
+
+
 def restore_from_bucket(release: Release) -> None:
     """An upload fails until its credentials are corrected. After the claim is lost too, a wrong name is refused."""
     storage = start_server(release)
@@ -181,7 +205,7 @@ def restore_from_bucket(release: Release) -> None:
         release.kubectl("delete", "pvc/backups", "--timeout=90s")
         create_claim(release)
         terminal.expect_refusal(WRONG_NAME, restore_script(WRONG_NAME))
-        _, corrected = interrupt(restore_script(), before="backup.restore=latest")
+        _, corrected = interrupt(restore_script(), before="backup.verify=latest")
         terminal.run(corrected)
     client.expect_jobs()
 

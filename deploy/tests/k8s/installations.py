@@ -9,7 +9,7 @@ from pathlib import Path
 from .clients import Client
 from .commands import expect, run, wait
 from .credentials import create_certificates, create_token
-from .release import CHART, DEPLOY, Release, machines, only_on
+from .release import CHART, DEPLOY, SERVERS, Release, install_flags, machines, only_on
 
 
 def two_machines(release: Release) -> None:
@@ -80,6 +80,34 @@ def api_locked(release: Release) -> None:
     release.helm("test", "trellis")
     restarted = [name for name, pod in release.pods().items() if pod["status"]["containerStatuses"][0]["restartCount"]]
     expect(not restarted, f"refused connections crashed {restarted}")
+
+
+def kept_volumes(release: Release) -> None:
+    """A user with rights in one namespace corrects a storage class, and is kept from hiding the jobs afterwards."""
+    release.kubectl("create", "rolebinding", "owner", "--clusterrole=admin", "--user=owner")
+    flags = ["--kube-as-user=owner", *install_flags(), "--set=replicas=1,priorityClass.create=false"]
+    install, upgrade = (("install", "trellis", CHART, *flags), ("upgrade", "trellis", CHART, *flags))
+
+    def uninstall() -> None:
+        release.helm("uninstall", "trellis")
+        wait("all pods to stop", lambda: (not (pods := release.pods()), list(pods)), seconds=60)
+
+    release.helm(*install, "--set=storage.className=misspelt")
+    wait("a claim", lambda: (bool(claims := release.volumes()), claims))
+    uninstall()
+    release.expect_refused("never had a volume", *install, "--set=storage.className=other")
+    release.kubectl("delete", "pvc", SERVERS)
+    release.helm(*install)
+    client = Client(release)
+    release.wait_healthy(1)
+    client.put_jobs()
+    release.expect_refused("fullnameOverride=trellis", *upgrade, "--set=fullnameOverride=queue")
+    release.helm(*upgrade)
+    uninstall()
+    release.expect_refused("would have no effect", *install, "--set=backup.restore=latest,backup.storage.size=1Gi")
+    release.helm(*install)
+    release.wait_healthy(1)
+    client.expect_jobs()
 
 
 def subchart(release: Release) -> None:

@@ -145,7 +145,9 @@ fn diagnose(
     let annotations = Annotations::read(&annotations?);
     let Some(consumer) = annotations.consumer else {
         return annotations.of_schedule.then(|| Failure {
-            error: format!("no run is delivered, because {queue} has no webhook: set the URL again"),
+            error: format!(
+                "no run is delivered, because {queue} has no webhook: set the URL again"
+            ),
             has_failed: false,
         });
     };

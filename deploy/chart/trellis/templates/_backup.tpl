@@ -1,6 +1,12 @@
+{{/* The backup to restore or verify: "latest", a file name, or "-" for standard input. Empty if there is none. */}}
+{{- define "trellis.chosenBackup" -}}
+{{ .Values.backup.restore | default .Values.backup.verify | default "" }}
+{{- end }}
+
 {{/* Given a directory, the backup commands choose its newest backup. */}}
 {{- define "trellis.restorePath" -}}
-/backups{{ if ne .Values.backup.restore "latest" }}/{{ .Values.backup.restore }}{{ end }}
+{{- $backup := include "trellis.chosenBackup" . }}
+{{- get (dict "latest" "/backups" "-" "-") $backup | default (printf "/backups/%s" $backup) }}
 {{- end }}
 
 {{/* The name of the claim for backups; empty if there is none. */}}
@@ -45,7 +51,7 @@
 {{- $given := get $root.Values.backup $name | default dict | deepCopy }}
 {{- if $given.image }}
 {{- $provided := dict "BACKUP_PREFIX" (printf "%s/%s" $root.Release.Namespace (include "trellis.fullname" $root)) }}
-{{- if eq $name "download" }}{{ $_ := set $provided "BACKUP_RESTORE" $root.Values.backup.restore }}{{ end }}
+{{- if eq $name "download" }}{{ $_ := set $provided "BACKUP_RESTORE" (include "trellis.chosenBackup" $root) }}{{ end }}
 {{- /* Server-side apply rejects a variable that appears twice. */}}
 {{- range $given.env }}{{ $_ := unset $provided .name }}{{ end }}
 {{- $env := list }}

@@ -1,4 +1,5 @@
-{{/* The values under `proxy`, as a JSON object. The defaults repeat values.yaml, for `--reuse-values` from a chart without them. */}}
+{{/* The values under `proxy`, as a JSON object. The defaults repeat values.yaml, for `--reuse-values` from a chart without them.
+The affinity has none here, so that null removes it. */}}
 {{- define "trellis.proxyValues" -}}
 {{- $given := .Values.proxy | default dict | deepCopy }}
 {{- $defaults := dict "revision" 1 "maxConnections" 2000 "drainSeconds" 240 "tolerations" (list (dict "operator" "Exists")) }}
@@ -20,17 +21,6 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: proxy
 {{- end }}
 
-{{/* proxy.affinity without serverless machines, as a JSON object. They run no DaemonSet, so `--wait` would wait for them forever. */}}
-{{- define "trellis.proxyAffinity" -}}
-{{- $affinity := (.Values.proxy).affinity | default dict | deepCopy }}
-{{- $fargate := dict "key" "eks.amazonaws.com/compute-type" "operator" "NotIn" "values" (list "fargate") }}
-{{- $virtual := dict "key" "type" "operator" "NotIn" "values" (list "virtual-kubelet") }}
-{{- $terms := (($affinity.nodeAffinity).requiredDuringSchedulingIgnoredDuringExecution).nodeSelectorTerms | default (list dict) }}
-{{- range $terms }}{{ $_ := set . "matchExpressions" (concat (.matchExpressions | default list) (list $fargate $virtual)) }}{{ end }}
-{{- $nodes := set ($affinity.nodeAffinity | default dict) "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" $terms) }}
-{{- set $affinity "nodeAffinity" $nodes | toJson }}
-{{- end }}
-
 {{/* The pod template that the values describe. */}}
 {{- define "trellis.proxyPod" -}}
 {{- $proxy := include "trellis.proxyValues" . | fromJson }}
@@ -38,7 +28,7 @@ app.kubernetes.io/component: proxy
 {{- /* Proxies run where the applications do, so the placement of the nodes does not apply. */}}
 {{- $pod := omit (include "trellis.pod" . | fromYaml) "tolerations" }}
 {{- $_ := set $pod "nodeSelector" (merge dict ($proxy.nodeSelector | default dict) (dict "kubernetes.io/os" "linux")) }}
-{{- $_ := set $pod "affinity" (include "trellis.proxyAffinity" . | fromJson) }}
+{{- with $proxy.affinity }}{{ $_ := set $pod "affinity" . }}{{ end }}
 {{- with $proxy.tolerations }}{{ $_ := set $pod "tolerations" . }}{{ end }}
 {{- with $proxy.priorityClassName | default (include "trellis.priorityClassName" .) }}{{ $_ := set $pod "priorityClassName" . }}{{ end }}
 {{- /* The autoscaler would otherwise evict the proxy of a machine that it removes while the workers still finish their jobs. */}}

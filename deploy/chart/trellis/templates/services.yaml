@@ -25,6 +25,24 @@ ports:
   {{- end }}
 {{- end }}
 
+{{- /* The source ranges of a load balancer, which are required if a port admits anyone. Arguments: root context, ports. */}}
+{{- define "trellis.sourceRanges" -}}
+{{- $root := index . 0 }}
+{{- $needsRights := has (include "trellis.effectiveSetting" (list $root "listen_auth")) (list "remote" "all") }}
+{{- $needsCertificate := eq (include "trellis.effectiveSetting" (list $root "tls_clients")) "certificate" }}
+{{- $needsToken := has (include "trellis.effectiveSetting" (list $root "api_auth")) (list "remote" "all") }}
+{{- $authenticates := dict "beanstalk" $needsRights "beanstalk-tls" (or $needsRights $needsCertificate) "api" $needsToken }}
+{{- with $root.Values.loadBalancer.sourceRanges -}}
+loadBalancerSourceRanges: {{ toJson . }}
+{{- else }}
+{{- range $port, $number := index . 1 }}
+{{- if not (get $authenticates $port) }}
+{{- fail (printf "a load balancer would let anyone who can reach it read and delete all jobs on port %v: list the clients' networks in loadBalancer.sourceRanges, or 0.0.0.0/0 to admit everyone" $number) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- $name := include "trellis.fullname" . }}
 {{- $ports := include "trellis.clientPorts" . | fromJson }}
 # Peer discovery. It includes pods that are not ready, because they must find each other to become ready.
@@ -47,6 +65,9 @@ kind: Service
 metadata: {{- include "trellis.metadata" (list . $name dict .Values.serviceAnnotations) | nindent 2 }}
 spec:
   type: {{ (.Values.service).type | default "ClusterIP" }}
+  {{- if eq ((.Values.service).type | default "") "LoadBalancer" }}
+  {{- include "trellis.sourceRanges" (list . $ports) | nindent 2 }}
+  {{- end }}
   {{- include "trellis.serviceSpec" . | nindent 2 }}
   {{- include "trellis.servicePorts" (list . $ports) | nindent 2 }}
 {{- with .Values.loadBalancer }}
@@ -61,9 +82,7 @@ metadata: {{- include "trellis.metadata" (list $ (printf "%s-external" $name) di
 spec:
   type: LoadBalancer
   externalTrafficPolicy: {{ .externalTrafficPolicy }}
-  {{- with .sourceRanges }}
-  loadBalancerSourceRanges: {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "trellis.sourceRanges" (list $ $ports) | nindent 2 }}
   {{- include "trellis.serviceSpec" $ | nindent 2 }}
   {{- include "trellis.servicePorts" (list $ $ports) | nindent 2 }}
 {{- end }}

@@ -78,6 +78,10 @@ spec:
         {{- end }}
         {{- if $restore }}
         - name: restore
+          {{- if eq $restore "-" }}
+          stdin: true
+          stdinOnce: true
+          {{- end }}
           args:
             - restore
             - {{ include "trellis.restorePath" . | quote }}

@@ -6,8 +6,8 @@ They mount none of the nodes' Secrets or volumes, which the upgrade may be about
 */}}
 {{- $check := .Values.upgradeCheck | default dict }}
 {{- if dig "enabled" true $check }}
-{{- $restore := .Values.backup.restore }}
-{{- $replacesCluster := or $restore (.Values.recovery).pod }}
+{{- $readsBackup := not (has (include "trellis.chosenBackup" .) (list "" "-")) }}
+{{- $replacesCluster := or .Values.backup.restore (.Values.recovery).pod }}
 {{- $cleanup := dict "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- $account := include "trellis.jobName" (list . "check") }}
 # Argo CD also runs the hooks before the first installation, when the release's ServiceAccount does not exist yet.
@@ -18,7 +18,7 @@ metadata: {{- include "trellis.metadata" (list . $account dict (merge $first $cl
 automountServiceAccountToken: false
 {{- range $action := list "upgrade" "rollback" }}
 {{- $isUpgrade := eq $action "upgrade" }}
-{{- $download := and $isUpgrade $restore (include "trellis.transferContainer" (list $ "download")) }}
+{{- $download := and $isUpgrade $readsBackup (include "trellis.transferContainer" (list $ "download")) }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -27,7 +27,7 @@ metadata: {{- include "trellis.metadata" (list $ (include "trellis.jobName" (lis
 spec:
   backoffLimit: 0
   # Helm has its own timeout, but a GitOps tool would wait forever for a pod that cannot start.
-  activeDeadlineSeconds: {{ if and $isUpgrade $restore }}{{ include "trellis.backupDeadline" $ }}{{ else }}900{{ end }}
+  activeDeadlineSeconds: {{ if and $isUpgrade $readsBackup }}{{ include "trellis.backupDeadline" $ }}{{ else }}900{{ end }}
   ttlSecondsAfterFinished: 3600
   template:
     metadata: {{- include "trellis.jobPodMetadata" (list $ (printf "%s-check" $action)) | nindent 6 }}
@@ -68,7 +68,7 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           {{- include "trellis.smallResources" $ | nindent 10 }}
-        {{- if $restore }}
+        {{- if $readsBackup }}
         - name: backup
           {{- include "trellis.container" $ | nindent 10 }}
           args: [backup, verify, {{ include "trellis.restorePath" $ | quote }}]

@@ -5,8 +5,17 @@
 {{- if and $backup.claim ($backup.storage).size }}
 {{- fail "set only one of backup.claim, for an existing claim, and backup.storage.size, for a new one" }}
 {{- end }}
-{{- if and $backup.restore (not $claim) (not ($backup.download).image) }}
-{{- fail "backup.restore needs backup.storage.size, backup.claim or backup.download.image" }}
+{{- $chosen := include "trellis.chosenBackup" . }}
+{{- $value := empty $backup.restore | ternary "backup.verify" "backup.restore" }}
+{{- if eq $chosen "-" }}
+{{- if or .Release.IsUpgrade (not $backup.restore) ($backup.download).image }}
+{{- fail "only backup.restore can read standard input, and only in an installation without backup.download" }}
+{{- end }}
+{{- else if and $chosen (not $claim) (not ($backup.download).image) }}
+{{- fail (printf "%s needs backup.storage.size, backup.claim or backup.download.image" $value) }}
+{{- end }}
+{{- if and $backup.verify (not (dig "enabled" true (.Values.upgradeCheck | default dict))) }}
+{{- fail "backup.verify needs upgradeCheck.enabled=true, because that hook reads the backup" }}
 {{- end }}
 
 {{- with $backup.schedule }}
@@ -31,9 +40,9 @@
 {{- end }}
 
 {{- /* A restore of "latest" and an upload take whatever is in the directory, so it must be this release's alone. */}}
-{{- if and $claim (or $uploads (eq $backup.restore "latest")) }}
-{{- $action := eq $backup.restore "latest" | ternary "backup.restore=latest" "backup.upload" }}
-{{- $advice := eq $backup.restore "latest" | ternary "set backup.restore to a file name" "give each release its own backup.directory" }}
+{{- if and $claim (or $uploads (eq $chosen "latest")) }}
+{{- $action := eq $chosen "latest" | ternary (printf "%s=latest" $value) "backup.upload" }}
+{{- $advice := eq $chosen "latest" | ternary (printf "set %s to a file name" $value) "give each release its own backup.directory" }}
 {{- $unseen := .Values.groups | default list }}
 {{- range (lookup "batch/v1" "CronJob" .Release.Namespace "").items }}
 {{- $release := dig "metadata" "labels" "app.kubernetes.io/instance" "" . }}
