@@ -108,6 +108,13 @@ class Settings(unittest.TestCase):
         for replicas in (1, 5):
             self.assertEqual(server_pod({"replicas": replicas}), server_pod({}))
 
+    def test_a_backup_is_verified_even_without_the_other_checks(self) -> None:
+        manifests = render({"backup": {"verify": "a.trellis", "claim": "a"}, "upgradeCheck": {"enabled": False}})
+        containers = manifests["Job/trellis-upgrade-check"]["spec"]["template"]["spec"]["containers"]
+        self.assertEqual([container["name"] for container in containers], ["settings", "backup"])
+        self.assertEqual(containers[1]["args"], ["backup", "verify", "/backups/a.trellis"])
+        self.assertEqual(manifests["StatefulSet/trellis"], render({})["StatefulSet/trellis"])
+
     def test_values_added_later_may_be_absent(self) -> None:
         defaults = yaml.safe_load((CHART / "values.yaml").read_text())
         values: Json = {**SECURED, **BACKUPS, "loadBalancer": {"enabled": True, **RANGES}}
@@ -165,6 +172,7 @@ class Security(unittest.TestCase):
             {"loadBalancer": {"enabled": True}},
             {"service": {"type": "LoadBalancer"}},
             {**SECURED, "loadBalancer": only_tls},
+            {**SECURED, "loadBalancer": {"enabled": True}, "config": {"listen_auth": "remote"}},
             {**CLIENT_CA, "loadBalancer": {"enabled": True}},
             {**CLIENT_CA, "loadBalancer": only_tls | {"api": True}, "config": {"api_auth": "none"}},
             {**CLIENT_CA, "loadBalancer": only_tls, "env": [{"name": "TRELLIS_TLS_CLIENTS", "value": "any"}]},
@@ -177,7 +185,6 @@ class Security(unittest.TestCase):
                 balancers = [found["spec"] for found in manifests if found.get("spec", {}).get("type") == "LoadBalancer"]
                 self.assertEqual([spec["loadBalancerSourceRanges"] for spec in balancers], [RANGES["sourceRanges"]])
         render({**CLIENT_CA, "loadBalancer": only_tls | {"api": True}})
-        render({**SECURED, "service": {"type": "LoadBalancer"}, "config": {"listen_auth": "remote"}})
 
     def test_certificate_and_api_know_all_names(self) -> None:
         tls = {"issuer": {"name": "ca"}, "extraNames": ["queues.example.com"]}
@@ -199,7 +206,6 @@ class Security(unittest.TestCase):
             ({"loadBalancer": {"enabled": True, "plaintext": False}}, "no port"),
             ({"tls": {"secret": "tls", "required": True}}, "tls.clients"),
             ({"backup": {"verify": "latest"}}, "backup.verify needs backup.storage.size"),
-            ({"backup": {"verify": "latest", "claim": "a"}, "upgradeCheck": {"enabled": False}}, "upgradeCheck.enabled"),
             ({"recovery": {"pod": "trellis-1"}}, "together"),
             ({"recovery": {"force": True}}, "recovery.force=false"),
             ({"recovery": {"pod": "trelis-1", "cluster": "ab"}}, "must be trellis-0"),

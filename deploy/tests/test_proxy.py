@@ -131,7 +131,9 @@ class Objects(unittest.TestCase):
         spec = render(ON | nodes)["Pod/trellis-test"]["spec"]
         self.assertIn("for service in trellis trellis-proxy;", spec["containers"][0]["args"][0])
         self.assertEqual({key: spec[key] for key in nodes}, nodes)
-        for values in (with_proxy(nodeSelector={"pool": "web"}), with_proxy(tolerations=[])):
+        terms = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "type", "operator": "In", "values": ["web"]}]}]}
+        affinity = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}
+        for values in (with_proxy(nodeSelector={"pool": "web"}), with_proxy(tolerations=[]), with_proxy(affinity=affinity)):
             test = render(values | nodes)["Pod/trellis-test"]["spec"]
             proxy = proxy_pod(values)["spec"]
             for key in ("nodeSelector", "tolerations", "affinity"):

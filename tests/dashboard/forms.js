@@ -103,7 +103,7 @@ browserTest('a refusal of settings is on the screen, and names the field by its 
     await expandSettings(page);
     await page.getByLabel('Maximum backoff').fill('9999 d');
     await click(page, 'Save 1 change');
-    await refusal(page, /“Maximum backoff”, in seconds, must/);
+    await refusal(page, /“Maximum backoff” must be between 0 s and/);
     await click(page, 'Undo');
     await page.getByLabel('Dead-letter queue').fill('f-absent');
     await click(page, 'Save 1 change');
@@ -129,7 +129,7 @@ browserTest(
     await click(page, 'Cancel', 'Pause');
     await page.getByLabel('Duration').fill('0');
     await click(page, 'Pause');
-    await refusal(page, /“Duration”, in seconds, must/);
+    await refusal(page, /“Duration” must be between 1 s and/);
   },
 );
 
@@ -143,7 +143,8 @@ browserTest('jobs are moved to a new name after the form has created it', async 
   await refusal(page, /f-mail is neither a queue nor a tube in use. Did you mean f-mails/);
   await click(page, 'Create queue f-mail');
   await shows(page, 'Created f-mail');
-  await click(page, 'Move 1 job', 'Close');
+  await page.keyboard.press('Enter');
+  await click(page, 'Close');
   assert.equal((await readQueue('f-mail')).ready, 1);
 });
 

@@ -3,7 +3,7 @@
 const assert = require('node:assert/strict');
 const { CONVERTED, put, sendCommands } = require('./clients.js');
 const { browserTest, nodes, pids } = require('./harness.js');
-const { button, callApi, click, failJob, send, settle, shows, until, visit } = require('./steps.js');
+const { callApi, click, failJob, send, settle, shows, until, visit } = require('./steps.js');
 
 browserTest('times advance in a list that does not refresh', async (page) => {
   await callApi('PUT', '/queues/o-times', CONVERTED);
@@ -108,7 +108,7 @@ browserTest(
     let statuses = 0;
     page.on('response', (response) => (statuses += Number(response.url().endsWith('/v1/cluster'))));
     await until(async () => {
-      for (const tab of pages) assert.equal(await button(tab, 'Offline').count(), 0);
+      for (const tab of pages) assert.notEqual(await tab.locator('button.live').innerText(), 'Offline');
       return statuses >= 5;
     });
     await shows(page, 'is not ready');

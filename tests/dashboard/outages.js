@@ -71,7 +71,7 @@ browserTest(
     await shows(page, 'can see the schedules');
     assert.equal(await button(page, 'New schedule').count(), 0);
     await visit(page, 'queues/shop-far/messages');
-    await button(page, 'Live').click();
+    await page.locator('button.live').dispatchEvent('click');
     await button(page, 'Delete…').click();
     await shows(page, 'Type shop-far to confirm');
     await callApi('DELETE', `/tokens/${id}`);

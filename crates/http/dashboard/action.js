@@ -141,6 +141,8 @@ export function useAction({ read, submit }) {
     own.isBusy = true;
     own.isStopped = false;
     setState({ isBusy: true });
+    // An earlier success could cover this action's refusal.
+    notify('');
     const signedIn = token.value;
     /** @type {Write} */
     const write = (...parameters) => send(own.lost, ...parameters);
@@ -212,7 +214,7 @@ export function ActionDialog({ action, title, label, kind = 'first', disabled, c
     if (label && !disabled) void action.run();
   };
   // A disabled button would lose the focus, so a busy one has `aria-disabled`. Cancel gets the focus unless a field does.
-  return html`<${Dialog} title=${title} step=${isRead ? 'confirm' : 'read'} close=${close} isLocked=${isBusy}>
+  return html`<${Dialog} title=${title} step=${remedy ? 'remedy' : isRead ? 'confirm' : 'read'} close=${close} isLocked=${isBusy}>
     <form onSubmit=${onSubmit} aria-busy=${isBusy}>
       <div>${isRead ? children : !problem && html`<p role="status">Loading…</p>`}</div>
       <${Fault} problem=${problem} again=${!isRead && reopenDialog} />
@@ -222,7 +224,7 @@ export function ActionDialog({ action, title, label, kind = 'first', disabled, c
         <button type="button" autofocus disabled=${isBusy && !canStop} onClick=${isBusy ? action.stop : close}>
           ${isBusy && canStop ? 'Stop' : isRead && !label ? 'Close' : 'Cancel'}
         </button>
-        ${isRead && label && html`<button class=${kind} disabled=${disabled} aria-disabled=${isBusy}>${label}</button>`}
+        ${isRead && label && html`<button class=${kind} disabled=${disabled || problem?.code === 'outdated'} aria-disabled=${isBusy}>${label}</button>`}
       </div>
     </form>
   <//>`;

@@ -2,6 +2,7 @@
 
 import { Problem } from './api.js';
 import { FIELDS } from './pages/settings.js';
+import { formatDuration } from './units.js';
 
 /** The label of each field of the API. */
 const LABELS = new Map([
@@ -18,9 +19,11 @@ export function inFormWords(problem) {
   const reword = (/** @type {string} */ text, /** @type {string} */ name, /** @type {number} */ offset) => {
     // A field such as `closed` is also an ordinary word.
     const isField = /[`_.]/.test(text) || (offset === 0 && name === problem.field);
-    if (!isField || !LABELS.has(name)) return text;
-    const isRange = name.endsWith('_s') && problem.detail.startsWith(`${name} must be an integer`);
-    return `“${LABELS.get(name)}”${isRange ? ', in seconds,' : ''}`;
+    return isField && LABELS.has(name) ? `“${LABELS.get(name)}”` : text;
   };
-  return new Problem({ ...problem, detail: problem.detail.replace(/`?(\w+(?:\.\w+)*)`?/g, reword) });
+  const inUnits = problem.detail.replace(
+    /(?<=_s must be )an integer from (\d+) to (\d+), but is \d+/,
+    (_, least, most) => `between ${formatDuration(Number(least))} and ${formatDuration(Number(most))}`,
+  );
+  return new Problem({ ...problem, detail: inUnits.replace(/`?(\w+(?:\.\w+)*)`?/g, reword) });
 }

@@ -97,7 +97,7 @@ ingress:
 loadBalancer:
   enabled: false
   annotations: {}
-  # The networks that may connect. Required unless every published port authenticates its clients; 0.0.0.0/0 admits everyone.
+  # The networks that may connect. Required unless every published port needs a certificate or a token. 0.0.0.0/0 admits everyone.
   sourceRanges: []
   externalTrafficPolicy: Cluster
   # Publish the plaintext beanstalkd port, 11300. The TLS port, 11304, is published with tls.clients.

@@ -18,8 +18,8 @@ pub enum WebhooksCommand {
         /// `push_allow`.
         #[arg(long)]
         url: String,
-        /// Maximum number of concurrent requests. Default: the queue's concurrency limit, or 10 if
-        /// it has none.
+        /// Maximum number of concurrent requests. Default: the queue's concurrency limit. A new
+        /// webhook gets 10 if the queue has none.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         concurrency: Option<u32>,
         /// How long an outage of the receiver costs no retries: seconds, or 5m, 2h, 7d; 0 counts

@@ -1,8 +1,9 @@
 // Creates queues. Unlike the API's default, none of them drops messages.
 
-import { ActionButton, ActionDialog, preview, useAction, useFields } from '../action.js';
+import { ActionDialog, preview, useAction, useFields } from '../action.js';
 import { at } from '../api.js';
-import { Field } from '../parts.js';
+import { Act } from '../dialog.js';
+import { Fault, Field } from '../parts.js';
 import { to } from '../route.js';
 import { html } from '../ui.js';
 
@@ -46,7 +47,10 @@ export function CreateMissingQueue({ name, created }) {
     created();
     return { notice: `Created ${queue.name}. Now try again.` };
   };
-  return html`<${ActionButton} queue=${name} hint=${POLICIES.tube} submit=${submit}>Create queue ${name}<//>`;
+  // A notice would be hidden behind the form's dialog.
+  const { run, isBusy, problem } = useAction({ submit });
+  return html`<${Fault} problem=${problem} />
+    <${Act} queue=${name} hint=${POLICIES.tube} isBusy=${isBusy} does=${run}>Create queue ${name}<//>`;
 }
 
 export function NewQueue() {

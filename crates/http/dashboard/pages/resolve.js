@@ -20,6 +20,7 @@ import { Criteria, Progress as ProgressBar, bulkReport, filterJson } from './cha
 /** The maximum number of IDs that the API accepts in one request. */
 const IDS_MAX = 250;
 
+const IDS_SHOWN = 5;
 const FULL_KEYS_SHOWN = 5;
 
 export const DEADLINE_ADVICE =
@@ -181,6 +182,7 @@ export function Resolve(plan) {
   return html`<${ActionDialog} action=${action} title=${`${words.title} ${state} jobs in ${plan.queue}`} label=${matches > 0 && label}
     kind=${plan.verb === 'dismiss' ? 'danger' : 'first'} disabled=${total === 0 && !onlySupersedes} canStop>
     ${plan.filter && html`<${Criteria} filter=${plan.filter} />`}
+    ${plan.ids && html`<p class="quiet wrap">${plan.ids.slice(0, IDS_SHOWN).join(', ')}${plan.ids.length > IDS_SHOWN && ' and others'}</p>`}
     <p>${matches === 0 ? none : effectOf(plan)}</p>
     <${Skipped} progress=${expected} />
     <${Unchecked} progress=${expected}>

@@ -101,13 +101,15 @@ export function useSearch(name, query) {
     running.current = new AbortController();
     const { signal } = running.current;
     const address = to(route.value.path, route.value.query);
+    // Such a list appears as a whole, so that the focus can return to its row.
+    const isRestored = !found && continued.address === address;
     if (found) continued = { address, matches: found.messages.length + MATCHES };
     const [deadline, wanted] = [Date.now() + SEARCH_MS, continued.address === address ? continued.matches : MATCHES];
     try {
       const { names, silent } = name ? { names: [], silent: [] } : await listQueues(query.get('state'), signal);
       const searchable = names.filter((queue) => !isDotName(queue));
       do {
-        setProgress({ found, isRunning: true });
+        setProgress({ found: isRestored ? undefined : found, isRunning: true });
         const params = new URLSearchParams(query);
         params.set('limit', String(Math.min(wanted - (found?.messages.length ?? 0), PAGE_SIZE_MAX)));
         if (found?.next) params.set('cursor', found.next);

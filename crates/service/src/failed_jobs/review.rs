@@ -264,7 +264,7 @@ async fn resolve_superseded(
             // Segments from below feature level 6 have no index of their failed jobs.
             let segments = history.segments.iter();
             skipped.extend(segments.filter(|(_, segment)| segment.failed_jobs.is_none()));
-            let start = position.unwrap_or_else(|| history.start());
+            let start = position.unwrap_or_else(|| history.start(&Conditions::default()));
             let (jobs, next) = history.page_without(&skipped, &Conditions::default(), start)?;
             // A rerun of a job can finish before the original is reported as failed, and therefore
             // before `since`. For new failures, search back to the job's creation.

@@ -157,13 +157,15 @@ pub(crate) async fn read_queue_history<R: Send + 'static>(
 
 impl QueueHistory<'_> {
     /// Returns the starting cursor for a scan of all records that are now in history.
-    pub(super) fn start(&self) -> Cursor {
+    pub(super) fn start(&self, conditions: &Conditions) -> Cursor {
         let end = self
             .segments
             .last()
             .map(|(number, last)| (*number, last.records));
-        // Below this level, the next request may reach a node that cannot parse the time.
-        let has_time = Feature::LastingFailedJobs.is_enabled_at(self.feature_level);
+        // Below this level, the next request may reach a node that cannot parse the time. With an
+        // age, its refusal is better than a selection of jobs that were not counted.
+        let has_time = Feature::LastingFailedJobs.is_enabled_at(self.feature_level)
+            || conditions.filter.older_s.is_some();
         Cursor {
             end: end.unwrap_or_default(),
             began_at: if has_time { self.now } else { Timestamp(0) },

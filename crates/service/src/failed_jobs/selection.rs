@@ -60,7 +60,7 @@ pub(super) async fn select(
         ));
     }
     let read = move |history: &QueueHistory<'_>| {
-        let cursor = cursor.unwrap_or_else(|| history.start());
+        let cursor = cursor.unwrap_or_else(|| history.start(&conditions));
         let (jobs, next): (Vec<_>, _) = match ids {
             Some(ids) => {
                 let found = ids

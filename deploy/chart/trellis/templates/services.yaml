@@ -28,10 +28,10 @@ ports:
 {{- /* The source ranges of a load balancer, which are required if a port admits anyone. Arguments: root context, ports. */}}
 {{- define "trellis.sourceRanges" -}}
 {{- $root := index . 0 }}
-{{- $needsRights := has (include "trellis.effectiveSetting" (list $root "listen_auth")) (list "remote" "all") }}
+{{- /* listen_auth does not count. It can identify a client by its address, which a balancer may replace with a machine's. */}}
 {{- $needsCertificate := eq (include "trellis.effectiveSetting" (list $root "tls_clients")) "certificate" }}
 {{- $needsToken := has (include "trellis.effectiveSetting" (list $root "api_auth")) (list "remote" "all") }}
-{{- $authenticates := dict "beanstalk" $needsRights "beanstalk-tls" (or $needsRights $needsCertificate) "api" $needsToken }}
+{{- $authenticates := dict "beanstalk-tls" $needsCertificate "api" $needsToken }}
 {{- with $root.Values.loadBalancer.sourceRanges -}}
 loadBalancerSourceRanges: {{ toJson . }}
 {{- else }}

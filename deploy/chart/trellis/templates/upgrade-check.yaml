@@ -5,7 +5,8 @@ returns to. It is often a repair, so only a loss of the quorum refuses it.
 They mount none of the nodes' Secrets or volumes, which the upgrade may be about to create.
 */}}
 {{- $check := .Values.upgradeCheck | default dict }}
-{{- if dig "enabled" true $check }}
+{{- $isEnabled := dig "enabled" true $check }}
+{{- if or $isEnabled .Values.backup.verify }}
 {{- $readsBackup := not (has (include "trellis.chosenBackup" .) (list "" "-")) }}
 {{- $replacesCluster := or .Values.backup.restore (.Values.recovery).pod }}
 {{- $cleanup := dict "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
@@ -16,7 +17,7 @@ kind: ServiceAccount
 {{- $first := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-weight" "-1" }}
 metadata: {{- include "trellis.metadata" (list . $account dict (merge $first $cleanup)) | nindent 2 }}
 automountServiceAccountToken: false
-{{- range $action := list "upgrade" "rollback" }}
+{{- range $action := $isEnabled | ternary (list "upgrade" "rollback") (list "upgrade") }}
 {{- $isUpgrade := eq $action "upgrade" }}
 {{- $download := and $isUpgrade $readsBackup (include "trellis.transferContainer" (list $ "download")) }}
 ---
@@ -38,6 +39,7 @@ spec:
       initContainers: {{- nindent 8 . }}
       {{- end }}
       containers:
+        {{- if $isEnabled }}
         - name: cluster
           {{- include "trellis.container" $ | nindent 10 }}
           args:
@@ -52,6 +54,7 @@ spec:
             - --allow-missing
             {{- end }}
           {{- include "trellis.smallResources" $ | nindent 10 }}
+        {{- end }}
         {{- if $isUpgrade }}
         - name: settings
           {{- include "trellis.container" $ | nindent 10 }}

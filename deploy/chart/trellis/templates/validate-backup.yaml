@@ -14,9 +14,6 @@
 {{- else if and $chosen (not $claim) (not ($backup.download).image) }}
 {{- fail (printf "%s needs backup.storage.size, backup.claim or backup.download.image" $value) }}
 {{- end }}
-{{- if and $backup.verify (not (dig "enabled" true (.Values.upgradeCheck | default dict))) }}
-{{- fail "backup.verify needs upgradeCheck.enabled=true, because that hook reads the backup" }}
-{{- end }}
 
 {{- with $backup.schedule }}
 {{- if not (or $claim $uploads) }}

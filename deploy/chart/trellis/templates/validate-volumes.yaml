@@ -38,8 +38,16 @@
 {{- range $claims }}
 {{- $its := .spec.storageClassName | default "" }}
 {{- if ne $its $class }}
-{{- $wayOut := eq .status.phase "Pending" | ternary "That claim has never had a volume. If no other has, uninstall the release and run" "To change the class, restore a backup with the new one. To give up the jobs instead, uninstall the release and run" }}
+{{- $wayOut := eq .status.phase "Pending" | ternary "That claim has never had a volume. If no other has, uninstall the release and run" "To change the class, restore a backup, and set the new class once that procedure has deleted the StatefulSet. To give up the jobs instead, uninstall the release and run" }}
 {{- fail (printf "storage.className is %q, but the claim %s has the class %q, which cannot change: keep the earlier storage.className. %s %s" $class .metadata.name $its $wayOut $delete) }}
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{- with .Values.backup.storage }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "%s-backups" $name) }}
+{{- $its := dig "spec" "storageClassName" "" $claim }}
+{{- if and $claim .size .className (ne .className $its) }}
+{{- fail (printf "backup.storage.className is %q, but the claim %s-backups has the class %q, which cannot change: keep the earlier class, or give up any backups on that claim with `kubectl -n %s delete pvc %s-backups`" .className $name $its $.Release.Namespace $name) }}
 {{- end }}
 {{- end }}

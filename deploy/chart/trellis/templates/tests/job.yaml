@@ -5,8 +5,8 @@
 {{- /* If only some machines have a proxy, the pod must run on one of them. It stays Pending if there is none. */}}
 {{- $proxy := include "trellis.proxyValues" . | fromJson }}
 {{- /* The default affinity excludes only serverless machines, on which the nodes cannot run either. */}}
-{{- $keys := regexFindAll `"key":"[^"]*"` (toJson $proxy.affinity) -1 }}
-{{- $narrows := without $keys `"key":"eks.amazonaws.com/compute-type"` `"key":"type"` }}
+{{- $default := `"operator":"NotIn","values":\["(fargate|virtual-kubelet)"\]` }}
+{{- $narrows := contains `"operator"` (regexReplaceAll $default (toJson $proxy.affinity) "") }}
 {{- if or $proxy.nodeSelector $narrows (not (has (dict "operator" "Exists") $proxy.tolerations)) }}
 {{- $placement := pick (include "trellis.proxyPod" . | fromYaml).spec "nodeSelector" "affinity" "tolerations" }}
 {{- $pod = merge (omit $pod "nodeSelector" "affinity" "tolerations") $placement }}
