@@ -99,7 +99,7 @@ fn the_table_of_memory_sizes_is_current() {
     let rows = sizes::rows();
     let (jobs, buffers) = rows.split_at(sizes::JOB_ROWS);
     check_table("operations/capacity.md", &table(sizes::HEADER, jobs));
-    check_table("internals/design.md", &table(sizes::HEADER, buffers));
+    check_table("internals/design/bounds.md", &table(sizes::HEADER, buffers));
 }
 
 /// Checks the generated table of a page that is otherwise written by hand.

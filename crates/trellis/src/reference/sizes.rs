@@ -1,4 +1,5 @@
-//! The tables of memory sizes in `docs/operations/capacity.md` and `docs/internals/design.md`.
+//! The tables of memory sizes in `docs/operations/capacity.md` and
+//! `docs/internals/design/bounds.md`.
 
 use std::array;
 

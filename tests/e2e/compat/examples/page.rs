@@ -25,9 +25,21 @@ impl Page {
         Self::read_excerpts(path)
     }
 
+    /// Reads the part of a page from `<!-- examples: NAME -->` to the next `<!-- end of examples -->`.
+    /// A test runs every block of it, too.
+    pub(super) fn section(path: &'static str, name: &str) -> Self {
+        let text = Self::read(path).text;
+        let start = text.split_once(&format!("<!-- examples: {name} -->"));
+        let section = start.and_then(|(_, rest)| rest.split_once("<!-- end of examples -->"));
+        Self::parse(path, section.expect(name).0.to_owned())
+    }
+
     /// Reads a page of which the tests run only some blocks.
     pub(super) fn read_excerpts(path: &'static str) -> Self {
-        let text = fs::read_to_string(repository_path(path)).expect(path);
+        Self::parse(path, fs::read_to_string(repository_path(path)).expect(path))
+    }
+
+    fn parse(path: &'static str, text: String) -> Self {
         let fenced = text.split("```").skip(1).step_by(2);
         let blocks = fenced
             .map(|block| {

@@ -1,13 +1,13 @@
-//! Checks that citations of `docs/internals/design.md`, `docs/internals/beanstalkd-protocol.md` and
-//! the decision records refer to numbers that exist. Examples are `design 5.2`, `P4`,
-//! `protocol 5.3`, `edges 2, 7-9` and `ADR 0007`.
+//! Checks that citations of the design, its decision records and
+//! `docs/internals/beanstalkd-protocol.md` refer to numbers that exist. Examples are `design 5.2`,
+//! `P4`, `protocol 5.3`, `edges 2, 7-9` and `ADR 0007`.
 
 use std::collections::BTreeSet;
 
 use super::{Finding, SourceFile, Tree};
 
-/// The directory of the decision records. Each file's name starts with its number.
-const RECORDS_DIR: &str = "docs/internals/adr/";
+/// The paths of the design's first page and of its chapters start with this.
+const DESIGN: &str = "docs/internals/design";
 
 /// The words that start a citation, each with the kind of the numbers that follow it.
 const CITATION_PREFIXES: &[(&str, CitationKind)] = &[
@@ -29,23 +29,22 @@ enum CitationKind {
 }
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
-    let find_file = |path: &str| tree.files.iter().find(|file| file.path == path);
-    let (Some(design), Some(protocol)) = (
-        find_file("docs/internals/design.md"),
-        find_file("docs/internals/beanstalkd-protocol.md"),
-    ) else {
-        return Vec::new(); // The `documents` rule reports the missing file.
-    };
-    let mut defined = defined_numbers(design, CitationKind::Design);
-    defined.extend(defined_numbers(protocol, CitationKind::Protocol));
-    defined.extend(record_numbers(tree));
+    let mut defined = BTreeSet::new();
+    for page in tree.with_suffix(".md") {
+        if page.path.starts_with(DESIGN) {
+            defined.extend(defined_numbers(page, CitationKind::Design));
+            defined.extend(record_numbers(page));
+        } else if page.path == "docs/internals/beanstalkd-protocol.md" {
+            defined.extend(defined_numbers(page, CitationKind::Protocol));
+        }
+    }
     let mut findings = Vec::new();
     for file in &tree.files {
         for (line, kind, number) in citations(&comment_words(file)) {
             if !defined.contains(&(kind, number.to_owned())) {
                 let message = match kind {
                     CitationKind::Design => {
-                        format!("design {number} is not in docs/internals/design.md")
+                        format!("design {number} is not in {DESIGN}")
                     }
                     CitationKind::Promise => {
                         format!("the promise {number} is not in docs/internals/design.md")
@@ -56,7 +55,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
                     CitationKind::Edge => {
                         format!("edge {number} is not in docs/internals/beanstalkd-protocol.md")
                     }
-                    CitationKind::Record => format!("ADR {number} is not in {RECORDS_DIR}"),
+                    CitationKind::Record => format!("ADR {number} is not in {DESIGN}"),
                 };
                 findings.push(Finding::new(&file.path, line, message));
             }
@@ -66,7 +65,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
 }
 
 /// Returns the numbers that a document defines: those of headings, those in bold at the start of a
-/// paragraph, and those of list items, which count as edge cases.
+/// paragraph, and those of the protocol's list items, which are its edge cases.
 fn defined_numbers(document: &SourceFile, kind: CitationKind) -> BTreeSet<(CitationKind, String)> {
     let numbers = document.lines().filter_map(|(_, line)| {
         if let Some(bold) = line.strip_prefix("**") {
@@ -83,6 +82,9 @@ fn defined_numbers(document: &SourceFile, kind: CitationKind) -> BTreeSet<(Citat
         if heading.len() < line.len() {
             return Some((kind, number.trim_end_matches('.')));
         }
+        if kind != CitationKind::Protocol {
+            return None;
+        }
         Some((CitationKind::Edge, number.strip_suffix('.')?))
     });
     numbers
@@ -91,9 +93,10 @@ fn defined_numbers(document: &SourceFile, kind: CitationKind) -> BTreeSet<(Citat
         .collect()
 }
 
-fn record_numbers(tree: &Tree) -> impl Iterator<Item = (CitationKind, String)> {
-    tree.files.iter().filter_map(|file| {
-        let (number, _title) = file.path.strip_prefix(RECORDS_DIR)?.split_once('-')?;
+/// Returns the numbers of headings such as `### ADR 0007: Title`.
+fn record_numbers(page: &SourceFile) -> impl Iterator<Item = (CitationKind, String)> {
+    page.lines().filter_map(|(_, line)| {
+        let (number, _title) = line.strip_prefix("### ADR ")?.split_once(':')?;
         Some((CitationKind::Record, number.to_owned()))
     })
 }
@@ -228,16 +231,16 @@ mod tests {
         let tree = Tree::from_files(&[
             ("docs/internals/design.md", ""),
             ("docs/internals/beanstalkd-protocol.md", ""),
-            ("docs/internals/adr/0001-rows.md", "# 0001: Rows\n"),
+            ("docs/internals/design/log.md", "### ADR 0001: Rows\n"),
             ("good.rs", "// See ADR 0001.\n"),
             ("list.rs", "// See ADRs 0001 and 0002.\n"),
             ("wrapped.rs", "/// Rows (ADR\n/// 0002).\n"),
-            ("link.md", "See [ADR 0002](adr/0001-rows.md).\n"),
+            ("link.md", "See [ADR 0002](design/log.md).\n"),
             ("script.sh", "    # Rows (ADR 0002).\n"),
         ]);
         let found: Vec<_> = check(&tree).iter().map(Finding::to_string).collect();
         let expected = ["list.rs:1", "wrapped.rs:2", "link.md:1", "script.sh:1"]
-            .map(|place| format!("error: {place}: ADR 0002 is not in docs/internals/adr/"));
+            .map(|place| format!("error: {place}: ADR 0002 is not in docs/internals/design"));
         assert_eq!(found, expected);
     }
 }

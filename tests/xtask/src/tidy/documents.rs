@@ -15,7 +15,6 @@ const REQUIRED_DOCUMENTS: &[&str] = &[
     "docs/internals/design.md",
     "docs/reference/signals-and-exit-codes.md",
     "docs/internals/beanstalkd-protocol.md",
-    "docs/internals/adr/0000-template.md",
 ];
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
@@ -176,7 +175,7 @@ mod tests {
     #[test]
     fn links_are_resolved_relative_to_their_document() {
         assert_eq!(
-            resolve("docs/internals/adr/0001-rows.md", "../../ARCHITECTURE.md"),
+            resolve("docs/internals/design/log.md", "../../ARCHITECTURE.md"),
             "docs/ARCHITECTURE.md"
         );
         assert_eq!(
