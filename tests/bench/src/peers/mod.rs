@@ -13,7 +13,6 @@ mod peer;
 mod peer_server;
 mod result;
 mod syncs;
-mod targets;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -33,7 +32,7 @@ use crate::{disk, drive, machine, order, table};
 
 /// The loads for every peer by default.
 const DEFAULT_LOADS: &str = "put:256 cycle:256 put:1:1000";
-/// Further default loads, whose targets concern only Trellis. They run only with the first
+/// Further default loads, which show the latency of Trellis. They run only with the first
 /// installed peer.
 const FIRST_PEER_LOADS: &str = "put:1 delivery:1";
 /// The connection counts at which `--full` measures puts and cycles.
@@ -128,11 +127,10 @@ fn parse_specs(list: &str) -> anyhow::Result<Vec<LoadSpec>> {
     split_list(list).map(str::parse).collect()
 }
 
-/// Measures each selected, installed peer under the loads that it supports, and prints the table
-/// and the targets.
+/// Measures each selected, installed peer under the loads that it supports, and prints the table.
 ///
 /// A failed measurement does not stop the others. Returns false if an operation failed or a
-/// measurement is missing. A missed target is only printed.
+/// measurement is missing.
 pub(crate) fn run(args: &PeersArgs) -> anyhow::Result<bool> {
     let start = Instant::now();
     let comparison = &args.comparison;
@@ -197,12 +195,6 @@ pub(crate) fn run(args: &PeersArgs) -> anyhow::Result<bool> {
 
     let (all, missing) = (bench.results, bench.missing);
     print_table(&specs, &first_peer_specs, &all);
-    // The targets are defined for 256-byte bodies.
-    if comparison.body_bytes == 256 {
-        for line in targets::verdicts(&all) {
-            println!("{line}");
-        }
-    }
     for line in busy_client_warnings(&all).iter().chain(&missing) {
         println!("{line}");
     }
@@ -235,13 +227,7 @@ fn print_table(specs: &[LoadSpec], first_peer_specs: &[LoadSpec], results: &[Pee
     let rows = specs.iter().chain(first_peer_specs).flat_map(|spec| {
         let matching = results.iter().filter(move |result| result.spec == *spec);
         matching.flat_map(|result| {
-            let ratio =
-                result.ratio().map_or_else(String::new, |ratio| {
-                    match targets::rate_target(result.spec, result.peer) {
-                        Some(target) => format!("{ratio:.2} × (target {target:.1})"),
-                        None => format!("{ratio:.2} ×"),
-                    }
-                });
+            let ratio = (result.ratio()).map_or_else(String::new, |ratio| format!("{ratio:.2} ×"));
             [
                 table_row(
                     result,

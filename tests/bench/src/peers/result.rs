@@ -78,25 +78,6 @@ impl PeerResult {
         let median = ratios.get(ratios.len().saturating_sub(1) / 2).copied();
         median.filter(|_| self.succeeded())
     }
-
-    pub(crate) fn trellis_p50(&self) -> f64 {
-        median_by(&self.trellis_rounds, |round| {
-            table::main_latency(round).map_or(f64::NAN, |round| round.p50_us)
-        })
-    }
-
-    pub(crate) fn trellis_put_p50(&self) -> f64 {
-        median_by(&self.trellis_rounds, |round| {
-            round
-                .latency
-                .get("put")
-                .map_or(f64::NAN, |round| round.p50_us)
-        })
-    }
-
-    pub(crate) fn trellis_syncs_per_node(&self) -> Option<f64> {
-        Some(self.trellis_syncs? / f64::from(self.trellis_nodes))
-    }
 }
 
 /// Returns the table row of one server. If any of its operations failed, the row shows the number
