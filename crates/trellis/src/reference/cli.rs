@@ -1,6 +1,8 @@
 //! The command-line reference, from the clap definitions. `clap-markdown` would omit the
 //! environment variables.
 
+use std::collections::BTreeMap;
+
 use clap::{Arg, ArgAction, Command};
 
 use super::{link, one_line, sentence, table};
@@ -26,10 +28,50 @@ const CONNECTION_HEADING: &str = "Connection options";
 /// A table row: an argument and its description.
 type Row = [String; 2];
 
+/// A command refers to another one if it shares at least this many options with it.
+const SHARED_OPTIONS_MIN: usize = 3;
+
+/// The options that the page has already described.
+struct Described {
+    connection: [Row; 4],
+    /// The first command that has each row.
+    commands: BTreeMap<Row, String>,
+}
+
+impl Described {
+    /// Returns the rows that `path` must print, and the lines that refer to the others.
+    fn divide(&mut self, path: &str, mut rows: Vec<Row>) -> (Vec<Row>, String) {
+        let mut earlier = BTreeMap::<String, Vec<Row>>::new();
+        for row in rows.iter().filter(|[name, _]| name.starts_with("`-")) {
+            let first = self.commands.entry(row.clone()).or_insert(path.to_owned());
+            let title = if self.connection.contains(row) {
+                link(CONNECTION_HEADING, CONNECTION_HEADING)
+            } else if first != path {
+                format!("As for {}", link(&format!("`{first}`"), first))
+            } else {
+                continue;
+            };
+            earlier.entry(title).or_default().push(row.clone());
+        }
+        let mut references = String::new();
+        for (title, shared) in earlier {
+            if shared.len() >= SHARED_OPTIONS_MIN || self.connection.contains(&shared[0]) {
+                rows.retain(|row| !shared.contains(row));
+                let names: Vec<_> = shared.into_iter().map(|[name, _]| name).collect();
+                references += &format!("{title}: {}.\n\n", names.join(", "));
+            }
+        }
+        (rows, references)
+    }
+}
+
 pub(super) fn page() -> String {
     let mut root = help::command();
     root.build();
-    let shared = connection_rows(&root);
+    let mut described = Described {
+        connection: connection_rows(&root),
+        commands: BTreeMap::new(),
+    };
     let (mut rows, mut sections) = (Vec::new(), String::new());
     for (task, names) in GROUPS {
         for name in *names {
@@ -40,11 +82,11 @@ pub(super) fn page() -> String {
                 link(&format!("`{name}`"), &path),
                 command.get_about().expect(name).to_string(),
             ]);
-            sections += &section(command, &path, "##", &shared);
+            sections += &section(command, &path, "##", &mut described);
         }
     }
     let overview = table(["Task", "Command", "Description"], &rows);
-    let connection = table(["Argument", "Description"], &shared);
+    let connection = table(["Argument", "Description"], &described.connection);
     format!(
         "{INTRODUCTION}{overview}## {CONNECTION_HEADING}\n\n\
          Commands with `--api` use the [HTTP API](http-api.md), and commands with `--addr` use the admin port.\n\n\
@@ -62,9 +104,8 @@ fn connection_rows(root: &Command) -> [Row; 4] {
     })
 }
 
-/// Documents a command and its subcommands. An argument that equals one of the `shared` rows is
-/// only named.
-fn section(command: &Command, path: &str, level: &str, shared: &[Row]) -> String {
+/// Documents a command and its subcommands.
+fn section(command: &Command, path: &str, level: &str, described: &mut Described) -> String {
     let about = command.get_long_about().or(command.get_about());
     let about = sentence(&one_line(&about.expect(path).to_string()));
     let mut text = format!("{level} {path}\n\n{about}\n\n");
@@ -77,7 +118,7 @@ fn section(command: &Command, path: &str, level: &str, shared: &[Row]) -> String
                 child,
                 &format!("{path} {}", child.get_name()),
                 "###",
-                shared,
+                described,
             );
         }
         return text;
@@ -89,14 +130,9 @@ fn section(command: &Command, path: &str, level: &str, shared: &[Row]) -> String
         .filter(|arg| !arg.is_hide_set() && !matches!(arg.get_action(), ArgAction::Help))
         .collect();
     arguments.sort_by_key(|arg| !arg.is_positional());
-    let rows = arguments.into_iter().map(row);
-    let (connection, rows): (Vec<_>, Vec<_>) = rows.partition(|row| shared.contains(row));
+    let (rows, references) = described.divide(path, arguments.into_iter().map(row).collect());
     text += &table(["Argument", "Description"], &rows);
-    if !connection.is_empty() {
-        let names: Vec<_> = connection.into_iter().map(|[name, _]| name).collect();
-        let heading = link(CONNECTION_HEADING, CONNECTION_HEADING);
-        text += &format!("{heading}: {}.\n\n", names.join(", "));
-    }
+    text += &references;
     let examples = help::examples(path);
     if !examples.is_empty() {
         text += &format!("```sh\n{}\n```\n\n", examples.join("\n"));

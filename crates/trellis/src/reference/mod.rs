@@ -3,6 +3,7 @@
 
 mod cli;
 mod http_api;
+mod limits;
 mod settings;
 mod sizes;
 
@@ -90,6 +91,11 @@ fn the_settings_reference_is_current() {
 }
 
 #[test]
+fn the_reference_of_limits_is_current() {
+    check("limits.md", &limits::page());
+}
+
+#[test]
 fn the_http_api_reference_is_current() {
     check("http-api.md", &http_api::page());
 }
@@ -98,7 +104,7 @@ fn the_http_api_reference_is_current() {
 fn the_table_of_memory_sizes_is_current() {
     let rows = sizes::rows();
     let (jobs, buffers) = rows.split_at(sizes::JOB_ROWS);
-    check_table("operations/capacity.md", &table(sizes::HEADER, jobs));
+    check_table("operations/three-machines.md", &table(sizes::HEADER, jobs));
     check_table("internals/design/bounds.md", &table(sizes::HEADER, buffers));
 }
 
