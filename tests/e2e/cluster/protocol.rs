@@ -1,7 +1,7 @@
 //! Runs the protocol scripts in `tests/protocol` against beanstalkd and several Trellis topologies.
 //!
 //! It also checks that the scripts cover the edge cases of `docs/internals/beanstalkd-protocol.md`,
-//! and that `docs/reference/beanstalkd-compatibility.md` lists the differences that they mark.
+//! and that `docs/reference/compatibility.md` lists the differences that they mark.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -173,7 +173,7 @@ mod smoke {
     }
 
     /// Prints every difference from beanstalkd that the scripts mark, and checks that
-    /// `docs/reference/beanstalkd-compatibility.md` lists each with the same reason.
+    /// `docs/reference/compatibility.md` lists each with the same reason.
     #[test]
     fn compat_lists_every_difference_with_its_reason() {
         let scripts = load_scripts();
@@ -196,10 +196,8 @@ mod smoke {
                 difference.name
             );
         }
-        let compat = fs::read_to_string(repository_path(
-            "docs/reference/beanstalkd-compatibility.md",
-        ))
-        .expect("docs/reference/beanstalkd-compatibility.md");
+        let compat = fs::read_to_string(repository_path("docs/reference/compatibility.md"))
+            .expect("docs/reference/compatibility.md");
         let mut missing = Vec::new();
         for difference in reasons.values() {
             let kind = match difference.kind {
@@ -214,7 +212,7 @@ mod smoke {
         }
         assert!(
             missing.is_empty(),
-            "docs/reference/beanstalkd-compatibility.md lacks:\n{}",
+            "docs/reference/compatibility.md lacks:\n{}",
             missing.join("\n")
         );
     }
