@@ -147,7 +147,7 @@ fn the_manual_and_the_dashboard_have_every_setting() {
     names.extend(ChangedPerKey::FIELDS);
     let mut missing = Vec::new();
     for file in [
-        "docs/guides/managed-queues.md",
+        "docs/guides/queues.md",
         "crates/http/dashboard/types.js",
         "crates/http/dashboard/pages/settings.js",
     ] {
@@ -164,7 +164,7 @@ fn the_manual_and_the_dashboard_have_every_setting() {
 
 #[test]
 fn every_mutating_route_takes_an_idempotency_key_or_is_a_documented_exception() {
-    let (keyed, exceptions) = include_str!("../../../docs/guides/deduplication.md")
+    let (keyed, exceptions) = include_str!("../../../docs/guides/queues.md")
         .split_once("do not take the idempotency key.")
         .expect("two tables");
     let document = openapi();
@@ -177,7 +177,7 @@ fn every_mutating_route_takes_an_idempotency_key_or_is_a_documented_exception() 
         assert_eq!(
             (keyed.contains(&id), exceptions.contains(&id)),
             (takes_key, !takes_key),
-            "{id} in docs/guides/deduplication.md"
+            "{id} in docs/guides/queues.md"
         );
     }
 }
