@@ -29,7 +29,7 @@ storage:
 
 # A node sets aside 64 MiB plus a quarter of its memory limit (that quarter is at most 512 MiB), or a fifth of the limit if that is
 # more. The rest holds jobs, at 320 bytes each, or 832 in a managed queue: 1Gi holds 2.3 million jobs or 0.88 million messages
-# (docs/operations/capacity.md). Before you lower the limit, check that `memory_used_bytes` in `trellis status` fits that rest: one
+# (docs/operations/three-machines.md). Before you lower the limit, check that `memory_used_bytes` in `trellis status` fits that rest: one
 # pod that is too small stops all puts. Do not set a CPU limit: a throttled node is treated as failed.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
@@ -117,7 +117,7 @@ networkPolicy:
   admin:
     - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
 
-# See docs/operations/kubernetes-security.md.
+# See docs/operations/kubernetes.md, "TLS".
 tls:
   # TLS between nodes: "off", "both" or "required". A running cluster must go through "both".
   peers: "off"
@@ -138,7 +138,7 @@ tls:
   certificate: {}
 
 # A Secret with access.toml, as written by `trellis token create`. Its tokens are valid on the admin port and the HTTP API.
-# With config.listen_auth, its [[client]] entries give beanstalkd clients their rights: see docs/operations/sharing-a-cluster.md.
+# With config.listen_auth, its [[client]] entries give beanstalkd clients their rights: see docs/operations/security.md.
 accessSecret: ""
 
 spread:
@@ -163,7 +163,7 @@ upgradeCheck:
   # Allows upgrades while a voter is missing. Set it only for a repair.
   allowMissingVoters: false
 
-# See docs/operations/kubernetes-recovery.md.
+# See docs/operations/kubernetes-operations.md, "Back up".
 backup:
   # With a size, the chart creates the claim NAME-backups for the backups, and never deletes it. It must hold `keep` + 1 backups.
   storage: {size: "", className: ""}
@@ -194,7 +194,8 @@ backup:
   # An existing ServiceAccount for the pods that save and download backups, for example with a cloud identity.
   serviceAccountName: ""
 
-# Starts a new cluster from one node after a majority of the volumes was lost. See docs/operations/kubernetes-recovery.md.
+# Starts a new cluster from one node after a majority of the volumes was lost
+# (docs/operations/kubernetes-operations.md, "Recover from one volume").
 recovery:
   # The surviving pod, such as trellis-1.
   pod: ""

@@ -1,4 +1,4 @@
-"""The procedures of docs/operations/kubernetes-recovery.md, with mistakes on the way. Each test gets an empty namespace."""
+"""The procedures of docs/operations/kubernetes-operations.md, with mistakes on the way. Each test gets an empty namespace."""
 
 import json
 import os
@@ -133,7 +133,7 @@ def restore_from_outside(release: Release) -> None:
     release.wait_healthy(1)
     uninstall = procedure("k8s-uninstall")
     with open_terminal(release) as terminal:
-        terminal.edit(text=code_block("kubernetes-recovery.md", "tokenSecret:"))
+        terminal.edit(text=code_block("kubernetes-operations.md", "tokenSecret:"))
         terminal.run(without_docker(release, procedure("k8s-schedule-backups")))
         terminal.run(procedure("k8s-back-up-now"))
         client.put_jobs()

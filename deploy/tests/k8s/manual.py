@@ -53,8 +53,8 @@ def interrupt(script: str, before: str) -> tuple[str, str]:
 
 
 def team_values() -> str:
-    return code_block("sharing-a-cluster.md", "accessSecret")
+    return code_block("kubernetes.md", "accessSecret")
 
 
 def team_entries() -> str:
-    return code_block("sharing-a-cluster.md", "[[client]]")
+    return code_block("security.md", "[[client]]")

@@ -1,4 +1,4 @@
-"""Backups and restores of several releases, as in docs/operations/kubernetes-recovery.md. Each test gets an empty namespace."""
+"""Backups and restores of several releases, as in docs/operations/kubernetes-operations.md. Each test gets an empty namespace."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Two teams share a cluster that is set up with the examples of docs/operations/sharing-a-cluster.md."""
+"""Two teams share a cluster that is set up with the examples of docs/operations/security.md and kubernetes.md."""
 
 import json
 
