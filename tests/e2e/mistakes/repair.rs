@@ -14,10 +14,10 @@ pub(super) enum Step {
     /// Start the nodes, and do what their messages say.
     Start,
     /// Empty a directory again if the command has created a cluster in it
-    /// (`docs/errors/forming.md`).
+    /// (`docs/operations/troubleshooting.md#a-cluster-does-not-form`).
     /// Start a node that had data.
     DiscardNewCluster,
-    /// Run the command in "Undo a rebuild" of `docs/errors/quarantined.md`.
+    /// Run the command in "Undo a rebuild" of `docs/operations/troubleshooting.md`.
     UndoRebuild,
     /// Repeat the command with the cluster ID that it printed for this purpose.
     UndoUnbind,
@@ -62,7 +62,8 @@ fn word_after<'a>(output: &'a str, prefix: &str) -> &'a str {
 }
 
 fn undo_rebuild(dir: &Path, time: &str) {
-    let page = fs::read_to_string(repository_path("docs/errors/quarantined.md")).expect("the page");
+    let path = repository_path("docs/operations/troubleshooting.md");
+    let page = fs::read_to_string(path).expect("the page");
     let script = page
         .split('\'')
         .find(|quoted| quoted.contains("mv evidence/TIME"))
@@ -131,10 +132,10 @@ fn follow_advice(site: &mut Site, node: usize, status: &Value, leader: usize) {
     site.transcript
         .push(format!("node {node} exited:\n{message}"));
     if message.contains("another cluster already has these jobs") {
-        // See docs/errors/replaced-cluster.md.
+        // See docs/operations/troubleshooting.md#another-cluster-already-has-these-jobs.
         site.run(node, "rebuild --force --data-dir DIR");
     } else if message.contains("was removed from the cluster") {
-        // See docs/errors/removed-node.md.
+        // See docs/operations/troubleshooting.md#the-node-was-removed.
         site.empty_directory(node);
     } else {
         panic!("node {node} exited unexpectedly");
