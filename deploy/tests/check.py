@@ -228,11 +228,14 @@ def check_monitoring():
     for metric in sorted(set(re.findall(r"\btrellis_\w+", json.dumps(rules).replace("\\n", " ") + " ".join(asked)))):
         if f"`{re.sub('_(total|bucket)$', '', metric)}`" not in described:
             problem(f"the metric {metric} is asked for, and docs/reference/metrics.md does not know it")
+    headings = re.findall(r"^#+ (.*)$", (DEPLOY.parent / "docs/runbooks/alerts.md").read_text(), re.M)
     for group in rules["groups"]:
         for rule in group["rules"]:
-            page = DEPLOY.parent / "docs/runbooks" / rule["annotations"]["runbook_url"].removeprefix(runbooks)
-            if not page.exists() or rule["alert"] not in page.read_text().partition("\n")[0]:
-                problem(f"{rule['alert']} is not in the title of {page}")
+            alert = rule["alert"]
+            if alert not in headings:
+                problem(f"docs/runbooks/alerts.md has no heading {alert}")
+            if rule["annotations"]["runbook_url"] != f"{runbooks}alerts.md#{alert.lower()}":
+                problem(f"the runbook_url of {alert} must be docs/runbooks/alerts.md#{alert.lower()}")
 
 
 def run(*command, stdin=None, cwd=None):

@@ -18,7 +18,7 @@ tests:
           - exp_labels: {namespace: jobs, job: trellis-peers, severity: critical}
             exp_annotations:
               summary: Prometheus cannot scrape any node of jobs/trellis
-              runbook_url: https://docs.example/runbooks/TrellisNotScraped.md
+              runbook_url: https://docs.example/runbooks/alerts.md#trellisreleasenotscraped
 
   - name: no backup has ever succeeded, although another release has one
     interval: 1m
@@ -35,7 +35,7 @@ tests:
           - exp_labels: {namespace: jobs, job: trellis-peers, severity: warning}
             exp_annotations:
               summary: Backups of jobs/trellis are scheduled, but none has succeeded
-              runbook_url: https://docs.example/runbooks/TrellisBackupStale.md
+              runbook_url: https://docs.example/runbooks/alerts.md#trellisbackupmissing
       - {alertname: TrellisBackupMissing, eval_time: 27h30m, exp_alerts: []}
 
   - name: the first Job fails, the second succeeds, and the third fails
@@ -75,7 +75,7 @@ tests:
           - exp_labels: {namespace: jobs, job: trellis-proxy, severity: critical}
             exp_annotations:
               summary: A machine has no proxy of jobs/trellis, so its clients cannot connect
-              runbook_url: https://docs.example/runbooks/TrellisProxyMissing.md
+              runbook_url: https://docs.example/runbooks/alerts.md#trellisproxymissing
 
   - name: one proxy refuses a connection, and later another one closes a session
     interval: 1m

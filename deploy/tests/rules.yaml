@@ -113,7 +113,7 @@ tests:
           - exp_labels: {job: q, severity: critical}
             exp_annotations:
               summary: Cluster q has no leader; client requests are failing
-              runbook_url: docs/runbooks/TrellisNoLeader.md
+              runbook_url: docs/runbooks/alerts.md#trellisnoleader
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 15m
@@ -260,7 +260,7 @@ tests:
           - exp_labels: {job: q, severity: critical}
             exp_annotations:
               summary: q cannot reach 1 of the other shards; requests for their queues are failing
-              runbook_url: docs/runbooks/TrellisShardUnreachable.md
+              runbook_url: docs/runbooks/alerts.md#trellisshardunreachable
 
   - name: one node notices a split brain
     interval: 1m
@@ -290,7 +290,7 @@ tests:
           - exp_labels: {job: q, severity: warning}
             exp_annotations:
               summary: q uses 85% of its memory for jobs, and rejects new ones at 100%
-              runbook_url: docs/runbooks/TrellisMemoryFilling.md
+              runbook_url: docs/runbooks/alerts.md#trellismemoryfilling
 
   - name: a client over its share is named from its first refusal, until the refusals stop
     interval: 1m
@@ -304,7 +304,7 @@ tests:
           - exp_labels: {job: q, client: shop, resource: memory, severity: warning}
             exp_annotations:
               summary: q is rejecting new jobs of shop, which has used its share of the memory
-              runbook_url: docs/runbooks/TrellisClientOverShare.md
+              runbook_url: docs/runbooks/alerts.md#trellisclientovershare
       - {alertname: TrellisClientOverShare, eval_time: 12m, exp_alerts: []}
       - alertname: TrellisClientOverShare
         eval_time: 21m
@@ -312,7 +312,7 @@ tests:
           - exp_labels: {job: q, client: shop, resource: memory, severity: warning}
             exp_annotations:
               summary: q is rejecting new jobs of shop, which has used its share of the memory
-              runbook_url: docs/runbooks/TrellisClientOverShare.md
+              runbook_url: docs/runbooks/alerts.md#trellisclientovershare
 
   - name: each troubled queue has one alert with its name, and brief trouble has none
     interval: 1m
@@ -333,7 +333,7 @@ tests:
           - exp_labels: {job: q, queue: invoices, severity: warning}
             exp_annotations:
               summary: Queue invoices in q is dropping messages
-              runbook_url: docs/runbooks/TrellisQueueDropping.md
+              runbook_url: docs/runbooks/alerts.md#trellisqueuedropping
     promql_expr_test:
       - {expr: 'count by (queue) (ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: '{queue="invoices"}', value: 1}]}
       - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
@@ -379,7 +379,7 @@ tests:
           - exp_labels: {severity: warning, job: q, reason: no_token}
             exp_annotations:
               summary: Workers in q report failures that are not recorded (no_token)
-              runbook_url: docs/runbooks/TrellisFailuresUnrecorded.md
+              runbook_url: docs/runbooks/alerts.md#trellisfailuresunrecorded
       - {alertname: TrellisFailuresUnrecorded, eval_time: 70m}
 
   - name: the tolerance alerts if it is 0 or unknown; each job is one case

@@ -451,7 +451,8 @@ class Platform(unittest.TestCase):
         values = {"monitoring": {"rules": {"enabled": True, "manualUrl": "https://docs.example/trellis/"}}}
         for group in render(values)["PrometheusRule/trellis"]["spec"]["groups"]:
             for rule in group["rules"]:
-                self.assertRegex(rule["annotations"]["runbook_url"], r"^https://docs\.example/trellis/runbooks/\w+\.html$")
+                expected = f"https://docs.example/trellis/runbooks/alerts.html#{rule['alert'].lower()}"
+                self.assertEqual(rule["annotations"]["runbook_url"], expected)
 
     def test_names_that_look_like_other_types_stay_strings(self) -> None:
         def with_name(name: str) -> str:

@@ -14,7 +14,7 @@ rules:
     labels: {severity: critical, job: {{ $name }}-peers}
     annotations:
       summary: Prometheus cannot scrape any node of {{ $namespace }}/{{ $name }}
-      runbook_url: docs/runbooks/TrellisNotScraped.md
+      runbook_url: docs/runbooks/alerts.md#trellisreleasenotscraped
   {{- if (.Values.proxy).enabled }}
   {{- $proxy := include "trellis.proxyName" . }}
   {{- $daemonSet := printf "{namespace=%q, daemonset=%q}" $namespace $proxy }}
@@ -34,7 +34,7 @@ rules:
     labels: {severity: critical, job: {{ $proxy }}}
     annotations:
       summary: A machine has no proxy of {{ $namespace }}/{{ $name }}, so its clients cannot connect
-      runbook_url: docs/runbooks/TrellisProxyMissing.md
+      runbook_url: docs/runbooks/alerts.md#trellisproxymissing
   - alert: TrellisProxyDroppingClients
     expr: |
       sum by (namespace, pod) (increase(trellis_proxy_refused_connections_total{{ $proxies }}[10m])) > 0
@@ -42,7 +42,7 @@ rules:
     labels: {severity: warning, job: {{ $proxy }}}
     annotations:
       summary: A proxy of {{ $namespace }}/{{ $name }} has refused or closed connections of its clients
-      runbook_url: docs/runbooks/TrellisProxyDroppingClients.md
+      runbook_url: docs/runbooks/alerts.md#trellisproxydroppingclients
   {{- end }}
   {{- if and .Values.backup.schedule (not .Values.backup.restore) }}
   - alert: TrellisBackupMissing
@@ -51,7 +51,7 @@ rules:
     labels: {severity: warning}
     annotations:
       summary: Backups of {{ $namespace }}/{{ $name }} are scheduled, but none has succeeded
-      runbook_url: docs/runbooks/TrellisBackupStale.md
+      runbook_url: docs/runbooks/alerts.md#trellisbackupmissing
   {{- /* The nodes count a backup once it is saved. Only the Job's result, from kube-state-metrics, covers the upload. */}}
   {{- $cronJob := printf "{namespace=%q, cronjob=%q}" $namespace (include "trellis.jobName" (list . "backup")) }}
   - alert: TrellisBackupFailing
@@ -63,6 +63,6 @@ rules:
     labels: {severity: warning, job: {{ $name }}-peers}
     annotations:
       summary: The last scheduled backup of {{ $namespace }}/{{ $name }} was not saved or not uploaded
-      runbook_url: docs/runbooks/TrellisBackupStale.md
+      runbook_url: docs/runbooks/alerts.md#trellisbackupfailing
   {{- end }}
 {{- end }}
