@@ -21,7 +21,6 @@ DOCS = ROOT / "docs"
 SUMMARY = DOCS / "SUMMARY.md"
 # Code is matched too, so that what looks like a link in it is skipped.
 CODE_OR_LINK = re.compile(r"```.*?```|`[^`]*`|\]\((?!\w+:)(?P<path>[^)#\s]+)", re.DOTALL)
-DIRECTORY_ENTRY = re.compile(r"^(?P<indent> *)- \[.*\]\((?P<path>.*/)\)$", re.MULTILINE)
 
 
 def site_path(source: Path) -> Path:
@@ -47,11 +46,6 @@ def read(source: Path) -> str:
     return source.read_text(encoding="utf-8")
 
 
-def with_pages(directory: re.Match[str]) -> str:
-    entries = (f"{directory['indent']}  {entry(page, DOCS)}" for page in pages_in(DOCS / directory["path"]))
-    return "\n".join([directory[0], *entries])
-
-
 def relink(source: Path, text: str) -> tuple[str, set[Path]]:
     """Returns the text with the site's paths, and the files that it links to."""
     targets = set()
@@ -74,7 +68,7 @@ def relink(source: Path, text: str) -> tuple[str, set[Path]]:
 
 def copy_sources(directory: Path) -> None:
     """Copies the pages of the sidebar, and everything that they link to."""
-    summary, listed = relink(SUMMARY, DIRECTORY_ENTRY.sub(with_pages, read(SUMMARY)))
+    summary, listed = relink(SUMMARY, read(SUMMARY))
     if unlisted := set(DOCS.rglob("*.md")) - listed - {SUMMARY}:
         sys.exit(f"add to docs/SUMMARY.md: {', '.join(sorted(str(page.relative_to(DOCS)) for page in unlisted))}")
     wanted, copied = set(listed), set[Path]()

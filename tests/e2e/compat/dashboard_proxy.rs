@@ -62,7 +62,7 @@ fn the_dashboard_and_the_api_work_under_a_path_and_a_host_name() {
         .expect("a node");
     user(&cluster, 0).expect_ok("PUT", "/queues/schedule%2Freport", json!({}));
 
-    let manual = include_str!("../../../docs/guides/dashboard.md");
+    let manual = include_str!("../../../docs/guides/failed-jobs.md");
     let location =
         nginx_block(manual).replace("127.0.0.1:11303", &cluster.api_address(0).to_string());
     let dir = temporary_dir().expect("a directory");
@@ -118,7 +118,7 @@ fn the_audit_log_names_the_person_who_signed_in_through_nginx() {
          location / {{ return 200; }} }}"
     );
     let location = nginx_block(include_str!(
-        "../../../docs/operations/sharing-a-cluster.md"
+        "../../../docs/operations/security.md"
     ))
     .replace("127.0.0.1:11303", &cluster.api_address(0).to_string())
     .replace("127.0.0.1:4180", &sign_in)

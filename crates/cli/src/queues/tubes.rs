@@ -116,8 +116,8 @@ pub enum JobsCommand {
     Convert {
         /// Tube name, or a pattern such as 'mail.*' for all existing tubes with that prefix.
         tube: String,
-        /// How long finished jobs are kept, such as 2h or 7d. Default: the current value, or 24h
-        /// and 7d for unresolved failed jobs.
+        /// How long finished jobs are kept, such as 2h or 7d. Default: the current value, or 24h.
+        /// Failed jobs stay until they are resolved, or for 7d while an upgrade is unfinished.
         #[arg(long, value_name = "TIME", value_parser = period)]
         history: Option<u32>,
         #[command(flatten)]

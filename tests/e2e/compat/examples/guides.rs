@@ -67,7 +67,7 @@ fn readme(shell: &Shell) {
 }
 
 fn queue_guide(shell: &Shell, receiver: &Receiver) {
-    let mut page = Page::read("docs/guides/managed-queues.md");
+    let mut page = Page::section("docs/guides/queues.md", "managed-queues");
     page.run(shell, "queues pull emails");
     page.run(shell, "queues fail emails");
     page.run(shell, "queues dead-letters emails");
@@ -89,7 +89,7 @@ fn queue_guide(shell: &Shell, receiver: &Receiver) {
 /// Every block of this guide is a worker that must print and acknowledge a message, except for the
 /// manifests for KEDA.
 fn worker_guide(shell: &Shell) {
-    let page = Page::read("docs/guides/workers.md");
+    let page = Page::section("docs/guides/workers.md", "workers");
     assert!(!page.blocks.is_empty());
     shell.write("send.sh", "#!/bin/sh\ncat\n");
     shell.run("chmod +x send.sh");
@@ -122,22 +122,22 @@ fn worker_guide(shell: &Shell) {
 }
 
 fn ordering_guide(shell: &Shell) {
-    let mut page = Page::read("docs/guides/ordering.md");
+    let mut page = Page::section("docs/guides/queues.md", "ordering");
     page.run(shell, "--per-key-ordered");
     page.finish();
 
-    let mut page = Page::read("docs/guides/deduplication.md");
+    let mut page = Page::section("docs/guides/queues.md", "deduplication");
     page.run(shell, "\"dedup\"");
     page.run(shell, "max_wait_s");
     page.finish();
 
-    let mut page = Page::read("docs/guides/labels-and-tracing.md");
+    let mut page = Page::section("docs/guides/queues.md", "labels-and-tracing");
     page.run(shell, "--label");
     page.finish();
 }
 
 fn webhook_guide(shell: &Shell, receiver: &Receiver) {
-    let mut page = Page::read("docs/guides/webhooks.md");
+    let mut page = Page::section("docs/guides/webhooks.md", "webhooks");
     let setup = page.next("webhooks set hooks");
     let output = shell.run(&setup.replace(EXAMPLE_URL, &receiver.url()));
     let secret = output
@@ -158,7 +158,7 @@ fn webhook_guide(shell: &Shell, receiver: &Receiver) {
     verified.expect("the printed secret verifies the request");
     page.finish();
 
-    let mut page = Page::read("docs/guides/schedules.md");
+    let mut page = Page::section("docs/guides/webhooks.md", "schedules");
     let created = shell.run(&format!("exec 2>&1\n{}", page.next("schedules create")));
     // The dates depend on the current day.
     assert_contains(&created, page.output().lines().next().expect("a heading"));

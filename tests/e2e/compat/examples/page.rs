@@ -25,8 +25,8 @@ impl Page {
         Self::read_excerpts(path)
     }
 
-    /// Reads the part of a page from `<!-- examples: NAME -->` to the next `<!-- end of examples -->`.
-    /// A test runs every block of it, too.
+    /// Reads the part of a page from `<!-- examples: NAME -->` to `<!-- end of examples -->`.
+    /// `cargo xtask tidy` assumes that the test runs each of its blocks that deletes data.
     pub(super) fn section(path: &'static str, name: &str) -> Self {
         let text = Self::read(path).text;
         let start = text.split_once(&format!("<!-- examples: {name} -->"));

@@ -11,9 +11,9 @@ const REQUIRED_DOCUMENTS: &[&str] = &[
     "LICENSE-MIT",
     "LICENSE-APACHE",
     "docs/ARCHITECTURE.md",
-    "docs/reference/beanstalkd-compatibility.md",
+    "docs/reference/compatibility.md",
     "docs/internals/design.md",
-    "docs/reference/signals-and-exit-codes.md",
+    "docs/operations/troubleshooting.md",
     "docs/internals/beanstalkd-protocol.md",
 ];
 
@@ -99,10 +99,10 @@ fn has_anchor(page: &str, name: &str) -> bool {
     anchors.any(|anchor| anchor == name) || page.contains(&format!("<a id=\"{name}\">"))
 }
 
-/// Checks that `docs/reference/signals-and-exit-codes.md` has a table row for each exit code of the
+/// Checks that `docs/operations/troubleshooting.md` has a table row for each exit code of the
 /// CLI. The settings reference is generated, so it needs no such check.
 fn check_exit_codes(tree: &Tree, findings: &mut Vec<Finding>) {
-    let document = "docs/reference/signals-and-exit-codes.md";
+    let document = "docs/operations/troubleshooting.md";
     let find_file = |path: &str| tree.files.iter().find(|file| file.path == path);
     let Some(operations) = find_file(document) else {
         return;
@@ -158,7 +158,7 @@ mod tests {
     fn an_undocumented_exit_code_is_reported() {
         let tree = Tree::from_files(&[
             (
-                "docs/reference/signals-and-exit-codes.md",
+                "docs/operations/troubleshooting.md",
                 "\n| 0 | stopped |\n",
             ),
             (
@@ -179,8 +179,8 @@ mod tests {
             "docs/ARCHITECTURE.md"
         );
         assert_eq!(
-            resolve("README.md", "docs/reference/signals-and-exit-codes.md"),
-            "docs/reference/signals-and-exit-codes.md"
+            resolve("README.md", "docs/operations/troubleshooting.md"),
+            "docs/operations/troubleshooting.md"
         );
         let found: Vec<_> =
             links("see [a](docs/a.md#part), [b](https://example.org) and [c](#here)").collect();

@@ -1,4 +1,4 @@
-//! Backups and restores: `three-machines.md`, `backup.md` and `compose.md`.
+//! Backups and restores: `three-machines.md`, `backup.md` and `installation.md`.
 
 use std::fs;
 

@@ -1,5 +1,4 @@
-//! The ways from beanstalkd to Trellis and back: `from-beanstalkd.md`, `import-export.md` and
-//! `production.md`.
+//! The ways from beanstalkd to Trellis and back: `from-beanstalkd.md` and `laravel.md`.
 
 use super::{
     jobs::{Jobs, State},

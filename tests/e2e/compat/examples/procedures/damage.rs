@@ -1,4 +1,4 @@
-//! Rebuilds and salvages: `quarantined.md` and `damaged-data.md`.
+//! Rebuilds and salvages: `troubleshooting.md`.
 
 use std::{fs, os::unix::fs::FileExt as _};
 

@@ -1,5 +1,4 @@
-//! Replacing, removing and cloning nodes: `dead-node.md`, `maintenance.md` and
-//! `replaced-cluster.md`.
+//! Replacing, removing and cloning nodes: `maintenance.md` and `troubleshooting.md`.
 
 use super::{
     jobs::Jobs,

@@ -1,4 +1,4 @@
-//! Moving a tenant: `moving-a-tenant.md`.
+//! Moving a tenant: `sharding.md`.
 
 use super::{
     jobs::Jobs,

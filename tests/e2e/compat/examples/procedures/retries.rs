@@ -1,5 +1,5 @@
 //! Retrying dead letters and failed jobs, and deleting a running one: `failed-jobs.md` and
-//! `TrellisQueueFailing.md`. Finding queues that drop: `upgrades.md`.
+//! `alerts.md`. Finding queues that drop: `upgrades.md`.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Machines that were first started alone: `TrellisWarning.md`.
+//! Machines that were first started alone: `alerts.md`.
 
 use super::{
     jobs::Jobs,

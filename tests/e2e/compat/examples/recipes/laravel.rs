@@ -98,8 +98,8 @@ pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
 
 /// Runs the production guide's token commands and listener, and the check of a faulty setup.
 fn notify_and_check(shell: &Shell) {
-    let _servers = set_up(shell, &mut Page::read("docs/recipes/laravel.md"));
-    let mut page = Page::read_excerpts("docs/guides/production.md");
+    let _servers = set_up(shell, &mut Page::section("docs/recipes/laravel.md", "laravel"));
+    let mut page = Page::section("docs/recipes/laravel.md", "production");
     shell.run(&page.next("token create"));
     page.blocks.retain(|block| block.language == "php");
     write_boot_method(shell, &page.next("Queue::failing"));
@@ -130,7 +130,7 @@ fn notify_and_check(shell: &Shell) {
 
 /// The script causes incidents, such as a flood, and checks what Trellis shows about each.
 fn check_incidents(shell: &Shell) {
-    let _servers = set_up(shell, &mut Page::read("docs/recipes/laravel.md"));
+    let _servers = set_up(shell, &mut Page::section("docs/recipes/laravel.md", "laravel"));
     // One incident needs a tube that stays plain.
     shell.run("echo TRELLIS_CONVERT_EXCLUDE=exports >>.env");
     let report = shell.run(r#"sh "$TESTS"/dashboard/run.sh incidents.js "$PWD""#);
@@ -140,8 +140,8 @@ fn check_incidents(shell: &Shell) {
 /// One tenant's slow jobs take both workers. During the failure of each node, the other tenant's
 /// jobs must all run as soon as one slow job has ended.
 fn share_workers(shell: &Shell) {
-    let _servers = set_up(shell, &mut Page::read("docs/recipes/laravel.md"));
-    let mut page = Page::read("docs/guides/tenants.md");
+    let _servers = set_up(shell, &mut Page::section("docs/recipes/laravel.md", "laravel"));
+    let mut page = Page::section("docs/recipes/laravel.md", "tenants");
     shell.run("php artisan queue:work --once");
     write_boot_method(shell, &page.next("addToJobs"));
     shell.run(r#"cp "$TESTS"/clients/php/recipes/tenants.php routes/console.php"#);
@@ -182,7 +182,7 @@ fn share_workers(shell: &Shell) {
 }
 
 fn follow_recipe(shell: &Shell) {
-    let mut page = Page::read("docs/recipes/laravel.md");
+    let mut page = Page::section("docs/recipes/laravel.md", "laravel");
     let _servers = set_up(shell, &mut page);
     let worker = run_through_crashes(shell, &mut page, "queue:work", PRODUCER);
     assert_failures_are_recorded(shell, &worker);

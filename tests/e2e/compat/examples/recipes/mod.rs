@@ -75,7 +75,7 @@ fn webhook_receiver() {
         "recipes::webhook_receiver",
         || (),
         |shell| {
-            let mut page = Page::read("docs/recipes/webhook-receiver.md");
+            let mut page = Page::section("docs/guides/webhooks.md", "webhook-receiver");
             let _cluster = start_cluster(shell, &page.next("trellis local"));
             page.save(shell, "receiver.py");
             shell.run(&page.next("webhooks set"));
@@ -104,7 +104,7 @@ fn test_fixture() {
         "recipes::test_fixture",
         || (),
         |shell| {
-            let mut page = Page::read("docs/recipes/test-fixture.md");
+            let mut page = Page::section("docs/guides/workers.md", "test-fixture");
             link_program(shell, "pytest", "$BUILD_CACHE/sqs/bin/pytest");
             page.save(shell, "project.toml");
             page.save(shell, "conftest.py");

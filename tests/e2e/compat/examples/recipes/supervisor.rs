@@ -43,7 +43,7 @@ fn every_other_job_runs_once() {
 }
 
 fn supervise(shell: &Shell) {
-    let _servers = set_up(shell, &mut Page::read("docs/recipes/laravel.md"));
+    let _servers = set_up(shell, &mut Page::section("docs/recipes/laravel.md", "laravel"));
     shell.run(r#"cp "$TESTS"/clients/php/recipes/supervised.php routes/console.php; touch runs"#);
     shell.write("supervisord.conf", &(DAEMON_CONFIG.to_owned() + &program()));
     shell.run("php artisan supervised hungry");
@@ -92,7 +92,7 @@ fn supervise(shell: &Shell) {
 
 /// Returns the guide's program, for the test's own directory and user.
 fn program() -> String {
-    let mut page = Page::read_excerpts("docs/guides/production.md");
+    let mut page = Page::section("docs/recipes/laravel.md", "production");
     page.blocks.retain(|block| block.code.contains("[program:"));
     let block = page.next("[program:worker]");
     let lines = block.lines().map(str::trim);

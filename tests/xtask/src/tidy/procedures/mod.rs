@@ -1,5 +1,5 @@
 //! Checks that each procedure of the manual that deletes, replaces or moves data has a test or a
-//! reason for having none. See "Procedures of the manual" in `docs/internals/running-tests.md`.
+//! reason for having none. See "Procedures of the manual" in `docs/internals/testing.md`.
 
 mod commands;
 mod passages;
@@ -30,8 +30,13 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     };
     for page in tree.with_suffix(".md").filter(is_page) {
         let is_run_whole = tests.contains(&format!("Page::read(\"{}\")", page.path));
+        let is_run = |line| {
+            let section = section_at(page, line);
+            is_run_whole
+                || section.is_some_and(|name| tests.contains(&format!("\"{}\", \"{name}\"", page.path)))
+        };
         let needs_marker = |passage: &Passage| match passage.kind {
-            Kind::Block if is_run_whole => None,
+            Kind::Block if is_run(passage.line) => None,
             Kind::Block | Kind::NumberedList => find_destructive(&passage.script()),
             Kind::Prose => None,
         };
@@ -72,6 +77,13 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     }
     check_readers(tree, &names, &mut findings);
     findings
+}
+
+/// Returns the name of the examples, if a line of the page is between their two markers.
+fn section_at<'a>(page: &'a SourceFile, line: usize) -> Option<&'a str> {
+    let earlier = page.text.lines().take(line);
+    let markers = earlier.filter(|text| text.starts_with("<!--") && text.contains(" examples"));
+    (markers.last()?.strip_prefix("<!-- examples: "))?.strip_suffix(" -->")
 }
 
 /// Returns the code of the tests that read the manual, without the lines that are comments.
@@ -164,6 +176,14 @@ mod tests {
             ("deploy/tests/a.py", r#"read("a-b")"#),
         ];
         assert!(check(&Tree::from_files(&files)).is_empty());
+    }
+
+    #[test]
+    fn a_test_of_a_section_covers_only_the_blocks_in_it() {
+        let page = format!("<!-- examples: b -->\n\n{BLOCK}\n<!-- end of examples -->\n\n{BLOCK}");
+        let test = r#"Page::section("docs/guides/a.md", "b")"#;
+        assert_findings(&page, test, &[(10, "'rm'")]);
+        assert_findings(&page, "", &[(3, "'rm'"), (10, "'rm'")]);
     }
 
     #[test]

@@ -47,7 +47,7 @@ fn laravel() {
         || (),
         |shell| {
             let _servers =
-                super::laravel::set_up(shell, &mut Page::read("docs/recipes/laravel.md"));
+                super::laravel::set_up(shell, &mut Page::section("docs/recipes/laravel.md", "laravel"));
             let app = Application::new(shell, "laravel");
             check_fates(
                 &app,
