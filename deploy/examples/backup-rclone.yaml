@@ -1,5 +1,5 @@
 # Chart values that copy each backup to object storage with rclone, and fetch it for a restore. The Secret `trellis-storage` holds
-# BUCKET and rclone's settings for the remote `store`. See docs/operations/kubernetes-recovery.md.
+# BUCKET and rclone's settings for the remote `store`. See docs/operations/kubernetes-operations.md#back-up.
 backup:
   upload:
     image: &image docker.io/rclone/rclone:1.73.3

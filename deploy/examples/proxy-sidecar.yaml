@@ -1,4 +1,4 @@
-# An application with `trellis proxy` as a sidecar, for Kubernetes 1.29 or later. See docs/guides/proxy.md.
+# An application with `trellis proxy` as a sidecar, for Kubernetes 1.29 or later. See docs/operations/kubernetes.md.
 # Replace both images. The example assumes the Helm release `trellis` in the namespace `jobs`.
 apiVersion: apps/v1
 kind: Deployment

@@ -125,7 +125,7 @@ class Node:
         return samples["trellis_memory_used_bytes"] / samples["trellis_memory_allowed_bytes"]
 
     def connections_max(self, port: Port) -> int:
-        """The limits that docs/operations/capacity.md states."""
+        """The limits that docs/operations/three-machines.md#capacity states."""
         if port is Port.BEANSTALK:
             return min(self.cgroup.limit_bytes // (64 << 10), beanstalk_connections())
         return ADMIN_CONNECTIONS if port is Port.ADMIN else self.cgroup.limit_bytes // (512 << 10)

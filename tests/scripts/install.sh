@@ -35,7 +35,7 @@ set -eu
 
 system=$(uname -s)
 if [ "$system" != Linux ]; then
-    echo "Trellis builds only on Linux, and this is $system. To run it here, use Docker Compose: see docs/operations/compose.md." >&2
+    echo "Trellis builds only on Linux, and this is $system. To run it here, use Docker Compose: see docs/operations/installation.md#docker-compose." >&2
     echo "To build or test it, use a Debian or Ubuntu container or virtual machine, such as WSL 2 on Windows." >&2
     exit 1
 fi

@@ -230,8 +230,8 @@ fn apply_damage(
     Ok(true)
 }
 
-/// Recovers the cluster from `survivor` and rebuilds the other nodes, as docs/errors/quarantined.md
-/// describes.
+/// Recovers the cluster from `survivor` and rebuilds the other nodes, as
+/// docs/operations/troubleshooting.md#a-node-is-quarantined describes.
 fn recover(cluster: &mut Cluster, survivor: usize, others: [usize; 2]) -> Result<()> {
     let log = cluster.log(survivor);
     ensure!(log.contains("has lost committed entries"), Violation(log));

@@ -121,7 +121,8 @@ pub struct FailedJobProgress {
     #[schema(required = false)]
     pub jobs: Vec<SelectedJob>,
     /// A `cursor` that restarts this selection from its beginning, and excludes jobs that have
-    /// failed or reached `older_s` in the meantime. Pass it after a dry run to act on the jobs that were counted.
+    /// failed or reached `older_s` in the meantime. Pass it after a dry run to act on the jobs that
+    /// were counted.
     pub start: String,
     /// The `cursor` of the remaining jobs. Omitted if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]

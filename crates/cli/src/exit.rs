@@ -5,8 +5,8 @@ use std::process::ExitCode;
 /// The exit code of the process.
 ///
 /// Codes follow BSD's `sysexits.h` where possible, so they do not collide with those of shells (126
-/// and above). `docs/reference/signals-and-exit-codes.md` lists them. The meaning of a code never
-/// changes.
+/// and above). `docs/operations/troubleshooting.md#exit-codes` lists them. The meaning of a code
+/// never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {

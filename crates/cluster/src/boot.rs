@@ -65,7 +65,7 @@ pub async fn create_context(
             why = reason,
             "this node is quarantined: it cannot serve clients or become leader until `trellis rebuild` has \
              replaced its state ({})",
-            manual_link("docs/errors/quarantined.md")
+            manual_link("docs/operations/troubleshooting.md#a-node-is-quarantined")
         );
     }
     let scrub_schedule = ScrubSchedule::new(node, settings.scrub_period, &disk.scrub_record());

@@ -377,7 +377,7 @@ impl ClusterContext {
                 warn!(
                     "{} is slow: {evidence}; its clients should use other nodes ({})",
                     self.name_of(*node),
-                    manual_link("docs/runbooks/TrellisSlowNode.md")
+                    manual_link("docs/runbooks/alerts.md#trellisslownode")
                 );
             }
         }
@@ -413,7 +413,7 @@ impl ClusterContext {
                 warn!(
                     "{} is not catching up: {reason} ({})",
                     self.name_of(node),
-                    manual_link("docs/runbooks/TrellisMemberNotCatchingUp.md")
+                    manual_link("docs/runbooks/alerts.md#trellismembernotcatchingup")
                 );
             }
         }

@@ -254,7 +254,7 @@ impl ClusterContext {
             why = reason,
             "this node is quarantined: it cannot serve clients or become leader, and its data directory is \
              preserved. Run `trellis rebuild` on it to copy the state from the other nodes ({})",
-            manual_link("docs/errors/quarantined.md")
+            manual_link("docs/operations/troubleshooting.md#a-node-is-quarantined")
         );
         self.enforce_quarantine();
         let disk = self.disk.clone();
@@ -290,7 +290,7 @@ impl ClusterContext {
                 error!(
                     why = reason,
                     "two replicas differ and no majority can decide which is correct: restart the other members ({})",
-                    manual_link("docs/errors/quarantined.md")
+                    manual_link("docs/operations/troubleshooting.md#a-node-is-quarantined")
                 );
                 *divergence = Some((time::now(), reason));
                 false

@@ -12,7 +12,7 @@ use trellis_types::manual_link;
 #[error(
     "the cluster uses feature level {cluster_level}, but this version supports only level {FEATURE_LEVEL}; install a \
      newer version ({})",
-    manual_link("docs/errors/feature-level.md")
+    manual_link("docs/operations/troubleshooting.md#the-binary-is-too-old")
 )]
 pub struct UnsupportedLevelError {
     pub cluster_level: u32,

@@ -132,7 +132,7 @@ impl Sources {
 fn compiler() -> Result<cc::Build> {
     ensure!(
         env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "linux"),
-        "Trellis builds only for Linux; to run it elsewhere, see docs/operations/compose.md"
+        "Trellis builds only for Linux; to run it elsewhere, see docs/operations/installation.md#docker-compose"
     );
     let mut build = cc::Build::new();
     // -O3 takes 50% longer to compile and produces no faster code.

@@ -34,7 +34,7 @@ pub enum OpenError {
         "the data directory {} has format {found}, but this binary reads only formats up to {supported}; use the newer \
          version of Trellis that wrote it ({})",
         dir.display(),
-        manual_link("docs/errors/feature-level.md")
+        manual_link("docs/operations/troubleshooting.md#the-binary-is-too-old")
     )]
     NewerFormat {
         dir: PathBuf,

@@ -96,7 +96,7 @@ impl Quarantine {
         format!(
             "{}; {remedy} ({})",
             self.reason,
-            manual_link("docs/errors/quarantined.md")
+            manual_link("docs/operations/troubleshooting.md#a-node-is-quarantined")
         )
     }
 

@@ -19,7 +19,7 @@ pub const IMPORT_BURY_DELAY_SECONDS: u32 = u32::MAX;
 pub const BODY_BYTES_DEFAULT: u32 = 65_535;
 
 /// The largest job body that `-z` can allow. A body must fit comfortably into one Raft entry and
-/// one gRPC message. beanstalkd allows 1 GiB; see docs/reference/beanstalkd-compatibility.md.
+/// one gRPC message. beanstalkd allows 1 GiB; see docs/reference/compatibility.md.
 pub const BODY_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
 /// The largest timeout of `reserve-with-timeout` (protocol 2.1).

@@ -135,7 +135,10 @@ fn another_operating_system_is_told_at_once_what_to_do() {
         let output = shell(home.path(), "", &format!("PATH=~:$PATH make {target}"));
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success(), "{errors}");
-        assert!(errors.contains("docs/operations/compose.md"), "{errors}");
+        assert!(
+            errors.contains("docs/operations/installation.md#docker-compose"),
+            "{errors}"
+        );
     }
     assert!(!home.path().join(".cache").exists());
 }

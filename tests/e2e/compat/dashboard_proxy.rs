@@ -117,12 +117,10 @@ fn the_audit_log_names_the_person_who_signed_in_through_nginx() {
          add_header X-Auth-Request-Email ann@example.com; return 204; }} \
          location / {{ return 200; }} }}"
     );
-    let location = nginx_block(include_str!(
-        "../../../docs/operations/security.md"
-    ))
-    .replace("127.0.0.1:11303", &cluster.api_address(0).to_string())
-    .replace("127.0.0.1:4180", &sign_in)
-    .replace("SHOP_TOKEN", created["token"].as_str().expect("a token"));
+    let location = nginx_block(include_str!("../../../docs/operations/security.md"))
+        .replace("127.0.0.1:11303", &cluster.api_address(0).to_string())
+        .replace("127.0.0.1:4180", &sign_in)
+        .replace("SHOP_TOKEN", created["token"].as_str().expect("a token"));
     let dir = temporary_dir().expect("a directory");
     let (_nginx, proxy) = start_nginx(dir.path(), &location, &sign_in_server);
 

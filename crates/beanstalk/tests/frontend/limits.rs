@@ -189,7 +189,7 @@ async fn clients_that_never_read_are_evicted_for_one_that_does() {
 }
 
 /// A client that is slow but keeps reading stays connected (see "A client stops reading" in
-/// `docs/reference/beanstalkd-compatibility.md`).
+/// `docs/reference/compatibility.md`).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_readers_stay_connected_although_their_replies_exceed_the_budget() {
     for on_disk in [true, false] {

@@ -24,7 +24,7 @@ use crate::{
 const PROBING_STATUS_PATH: &str = "/v1/status?probe=true";
 
 /// The status fields by section, in the order that is most useful for troubleshooting.
-/// docs/reference/status.md explains most of them.
+/// docs/operations/troubleshooting.md#status-fields explains most of them.
 const STATUS_SECTIONS: [&[&str]; 4] = [
     &[
         "name",

@@ -52,7 +52,7 @@ impl Differences {
                 );
                 let next_step = format!(
                     "check its time service ({})",
-                    manual_link("docs/operations/clocks.md")
+                    manual_link("docs/operations/maintenance.md#clocks")
                 );
                 warnings
                     .push(Warning::new(WarningKind::ClockDiffers, cause, next_step).on(node.name));

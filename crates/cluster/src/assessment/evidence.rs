@@ -249,7 +249,7 @@ fn refused_certificates(
                 "correct the certificate of {}, or ca.crt on {} ({})",
                 holder.name,
                 verifier.name,
-                manual_link("docs/operations/tls.md")
+                manual_link("docs/operations/security.md#tls")
             ),
         );
         Some(warning.on(&holder.name))

@@ -137,7 +137,7 @@ pub(crate) fn separate_clusters_warning(context: &ClusterContext) -> Option<Warn
         format!(
             "keep one cluster, and move the other nodes and their jobs to it; if they are meant to be separate, \
              correct initial_members and join, or remove the obsolete member ({})",
-            manual_link("docs/runbooks/TrellisWarning.md#separate_clusters")
+            manual_link("docs/runbooks/alerts.md#separate_clusters")
         ),
     ))
 }
@@ -160,7 +160,7 @@ pub(crate) fn warning(context: &ClusterContext) -> Option<Warning> {
         format!(
             "if the other nodes wait, add them; if they have data, save a backup of this node, move its data \
              directory aside, start it with `join`, and import the backup ({})",
-            manual_link("docs/runbooks/TrellisWarning.md#members_awaited")
+            manual_link("docs/runbooks/alerts.md#members_awaited")
         ),
     ))
 }

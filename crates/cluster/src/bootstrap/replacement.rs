@@ -105,7 +105,7 @@ pub(crate) fn warning(context: &ClusterContext) -> Option<Warning> {
                  that serves may have the same jobs, which shows only if its peer TLS settings match: back it up, \
                  stop it and run `trellis rebuild` on its directory; if one will not return, stop it, and remove it \
                  from initial_members or else run `trellis member remove NAME` on the recovered node ({})",
-                manual_link("docs/operations/backup.md")
+                manual_link("docs/runbooks/alerts.md#members_awaited")
             ),
         )
     })
@@ -213,7 +213,7 @@ pub(crate) fn fork_next_step() -> String {
     format!(
         "choose one to keep, and save a backup of the other; then stop the other's nodes, run \
          `trellis rebuild --force --data-dir DIR` on each, and start them again ({})",
-        manual_link("docs/errors/replaced-cluster.md")
+        manual_link("docs/operations/troubleshooting.md#two-clusters-have-the-same-jobs")
     )
 }
 

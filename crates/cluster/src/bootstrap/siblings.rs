@@ -51,7 +51,7 @@ pub(crate) async fn check_first_start(context: &ClusterContext) -> Result<(), He
              settings of both nodes; to start anyway, stop that process, or remove its address from \
              initial_members and join ({})",
             unknown.join("; "),
-            manual_link("docs/errors/forming.md")
+            manual_link("docs/operations/troubleshooting.md#a-cluster-does-not-form")
         )));
         backoff.wait(context).await;
     }

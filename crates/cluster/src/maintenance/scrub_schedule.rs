@@ -98,7 +98,7 @@ impl ScrubSchedule {
         if let Some(damage) = record.damage {
             let next_step = format!(
                 "run `trellis rebuild` on the damaged node, or salvage it if no other node is intact ({})",
-                manual_link("docs/operations/damaged-data.md")
+                manual_link("docs/operations/troubleshooting.md#damaged-data")
             );
             return Some(Warning::new(WarningKind::DataDamaged, damage, next_step));
         }

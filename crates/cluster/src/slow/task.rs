@@ -120,7 +120,7 @@ impl Watcher<'_> {
             (false, true) => warn!(
                 "entries have waited {} s for a majority to sync them ({})",
                 wait.as_secs(),
-                manual_link("docs/runbooks/TrellisCommitsStalled.md")
+                manual_link("docs/runbooks/alerts.md#trelliscommitsstalled")
             ),
             (true, false) => info!("entries commit in time again"),
             (false, false) | (true, true) => {}

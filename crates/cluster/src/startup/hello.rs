@@ -137,7 +137,7 @@ pub enum HelloError {
     #[error(
         "node {id} was removed from the cluster (reported by {reported_by}) and its ID cannot be reused; to join as a new \
          node, start with an empty data directory ({})",
-        manual_link("docs/errors/removed-node.md")
+        manual_link("docs/operations/troubleshooting.md#the-node-was-removed")
     )]
     Removed {
         /// This node's ID.
@@ -149,7 +149,7 @@ pub enum HelloError {
     #[error(
         "this data directory is an outdated copy: it has {counter} {local}, but {reported_by} has seen {observed} from node {id}; \
          using it could lose acknowledged jobs; start with an empty data directory to join as a new node ({})",
-        manual_link("docs/errors/stale-folder.md")
+        manual_link("docs/operations/troubleshooting.md#the-data-directory-is-outdated")
     )]
     Stale {
         /// This node's ID.
@@ -169,7 +169,7 @@ pub enum HelloError {
         "cluster {old} has been replaced: {reported_by} now serves cluster {new}, which was restored from a backup or \
          recovered from one node; to join it, start this node with an empty data directory; to recover the jobs in \
          this directory, see {}",
-        manual_link("docs/errors/replaced-cluster.md")
+        manual_link("docs/operations/troubleshooting.md#two-clusters-after-a-restore-or-recovery")
     )]
     ClusterReplaced {
         /// This node's cluster.
@@ -186,7 +186,7 @@ pub enum HelloError {
          this node's data and join that cluster, run `trellis rebuild --force --data-dir DIR` on this machine, and \
          start this node again ({})",
         compare_with_sibling(*.may_be_newer),
-        manual_link("docs/errors/replaced-cluster.md")
+        manual_link("docs/operations/troubleshooting.md#two-clusters-after-a-restore-or-recovery")
     )]
     Sibling {
         /// The other cluster.
@@ -201,7 +201,7 @@ pub enum HelloError {
         "{peer} runs Trellis {version}, but this version works only beside {oldest} or later; either upgrade the \
          cluster to {oldest} first, or stop all nodes, install this version on each, and start them all ({link})",
         oldest = format_args!("{}.{}.0", OLDEST_PEER.0, OLDEST_PEER.1),
-        link = manual_link("docs/errors/old-peer.md")
+        link = manual_link("docs/operations/troubleshooting.md#a-peer-is-too-old")
     )]
     OldPeer {
         /// The peer's name.
@@ -214,7 +214,7 @@ pub enum HelloError {
         "node {id} is already running at {address}, and this data directory is a copy of its directory; stop this \
          process and give it an empty data directory, or create a separate cluster from the copies with `trellis \
          member unbind --new-cluster` ({})",
-        manual_link("docs/errors/copied-folder.md")
+        manual_link("docs/operations/troubleshooting.md#the-data-directory-is-a-copy")
     )]
     Duplicate {
         /// This node's ID.

@@ -182,7 +182,7 @@ pub(crate) fn survivor_obstacle(context: &ClusterContext) -> Option<String> {
         "{name} is empty, but is a member of a cluster that still runs on {}, so it forms no new one; {advice}; to \
          give up its jobs, stop all of its nodes ({})",
         names.join(", "),
-        manual_link("docs/errors/forming.md#empty-nodes-beside-survivors")
+        manual_link("docs/operations/troubleshooting.md#empty-nodes-beside-survivors")
     ))
 }
 
@@ -198,7 +198,7 @@ pub(crate) fn client_refusal(context: &ClusterContext) -> Option<String> {
         describe_displacement(context, &call),
         call.address,
         call.displaced?,
-        manual_link("docs/errors/forming.md")
+        manual_link("docs/operations/troubleshooting.md#a-cluster-does-not-form")
     ))
 }
 

@@ -110,7 +110,7 @@ function Advice({ absent, hasMajority }) {
   if (!hasMajority) {
     return html`<h2>What to do</h2>
       <p>Restart the unreachable nodes with their data, or restore the network between them. Until a majority is back, no
-        node can be added or removed.<${ManualLink} page="docs/runbooks/TrellisNoLeader.md">If they are lost for good<//></p>`;
+        node can be added or removed.<${ManualLink} page="docs/runbooks/alerts.md" anchor="trellisnoleader">If they are lost for good<//></p>`;
   }
   return html`<h2>What to do</h2>
     <p>Restart the node with its data. It rejoins automatically. If it is permanently lost, remove it through another

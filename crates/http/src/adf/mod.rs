@@ -1,5 +1,6 @@
-//! The frontend for clients of Adf.QueueServer, another queue server (docs/guides/adf.md). It has
-//! its own port and speaks WebSocket and HTTP.
+//! The frontend for clients of Adf.QueueServer, another queue server
+//! (docs/reference/compatibility.md#adfqueueserver-clients). It has its own port and speaks
+//! WebSocket and HTTP.
 //!
 //! An Adf queue has a left end (the front) and a right end (the back). A client pushes to either
 //! end and pulls from the left. Each pull has a request ID that the client chooses. With that ID

@@ -94,7 +94,7 @@ fn a_served_waiter_leaves_all_its_wait_queues() {
 }
 
 /// Unlike in beanstalkd (edges 62-64), waiters are served first come, first served, across all
-/// nodes (docs/reference/beanstalkd-compatibility.md).
+/// nodes (docs/reference/compatibility.md).
 #[test]
 fn waiters_are_served_in_arrival_order() {
     let mut fixture = Fixture::new();

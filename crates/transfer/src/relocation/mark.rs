@@ -104,7 +104,7 @@ pub(super) fn check_no_other(
                 "another move of {other} is under way or was interrupted, and its directory may hold the only copy \
                  of some jobs. To finish it, repeat its command with its own --dir. Only if that directory is \
                  lost, follow {}, which ends with `trellis tubes unplace {}`",
-                manual_link("docs/operations/moving-a-tenant.md#if-the-directory-is-lost"),
+                manual_link("docs/operations/sharding.md#if-the-directory-is-lost"),
                 shell_word(&rule.pattern)
             );
             return Err(Failure::new(Exit::Failed, reason));

@@ -448,7 +448,7 @@ pub(super) fn check_resumable(
         if !listed.any(|listed| listed.group == *group && listed.cluster == *cluster) {
             return mismatch(format!(
                 "{path} belongs to another cluster, or shard {group} was replaced during the move; see {}",
-                manual_link("docs/operations/moving-a-tenant.md#if-a-shard-is-lost")
+                manual_link("docs/operations/sharding.md#if-a-shard-is-lost")
             ));
         }
     }
@@ -476,7 +476,7 @@ fn check_mark(remote: &Remote, directory: &Directory) -> Result<(), Failure> {
             "the mark of this move was removed from the placement rules, so its jobs may have been imported by \
              hand. If they were not, import the copies in {} as in {}",
             directory.path().display(),
-            manual_link("docs/operations/moving-a-tenant.md#if-a-shard-is-lost")
+            manual_link("docs/operations/sharding.md#if-a-shard-is-lost")
         )));
     }
     Ok(())

@@ -104,7 +104,7 @@ pub(crate) fn run(
             return skip(reasons.join("; "));
         }
         Err(error @ (OpenError::LogDamaged { .. } | OpenError::StateDamaged { .. })) => {
-            let page = manual_link("docs/operations/damaged-data.md");
+            let page = manual_link("docs/operations/troubleshooting.md#damaged-data");
             let reason = format!("{error}; recover another node, or restore a backup ({page})");
             return Err(Failure::new(Exit::Damaged, reason));
         }

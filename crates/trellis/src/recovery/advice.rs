@@ -48,7 +48,7 @@ pub(crate) fn forced_rebuild(dir: &Path) -> String {
 pub(crate) fn undo_rebuild() -> String {
     format!(
         "to put it back, move its files except `quarantine` into the data directory, which must contain no node ({})",
-        manual_link("docs/errors/quarantined.md#undo-a-rebuild")
+        manual_link("docs/operations/troubleshooting.md#undo-a-rebuild")
     )
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn newer_jobs() -> String {
     format!(
         "the old data may have the only copy of newer jobs, such as those put after a backup; do not delete it before \
          you have salvaged them ({})",
-        manual_link("docs/errors/replaced-cluster.md")
+        manual_link("docs/operations/troubleshooting.md#two-clusters-after-a-restore-or-recovery")
     )
 }
 

@@ -35,7 +35,7 @@ pub(crate) fn reject_only_copy(dir: &Path) -> Result<(), String> {
     if Quarantine::is_ahead(dir) {
         return Err(format!(
             "this node has the only copy of jobs that the cluster has lost ({}); to continue without them, run `{}`",
-            manual_link("docs/errors/quarantined.md"),
+            manual_link("docs/operations/troubleshooting.md#a-node-is-quarantined"),
             forced_rebuild(dir)
         ));
     }
@@ -75,7 +75,7 @@ pub(crate) async fn verify_other_copies(
              restored or recovered, and try again when they are ready. With peer TLS or new addresses, --data-dir needs \
              --config FILE. If they are damaged, salvage them ({}); if they are lost, use `trellis recover`. If the \
              cluster that you keep needs none of this node's jobs, stop this node and run `{}`",
-            manual_link("docs/operations/damaged-data.md"),
+            manual_link("docs/operations/troubleshooting.md#damaged-data"),
             forced_rebuild(dir)
         )
     })

@@ -7,7 +7,8 @@ use super::table;
 const INTRODUCTION: &str = "# Limits
 
 Memory and disk usually limit a cluster first; see [capacity](../operations/three-machines.md). The [settings](settings.md), the
-[commands](cli.md) and the [HTTP API](http-api.md) give the range of each value that you can choose.
+[commands](cli.md) and the [HTTP API](http-api.md) give the range of each value that you can choose. The guarantees list
+[further limits](guarantees.md#further-limits).
 
 ";
 

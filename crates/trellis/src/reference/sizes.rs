@@ -1,4 +1,4 @@
-//! The tables of memory sizes in `docs/operations/capacity.md` and
+//! The tables of memory sizes in `docs/operations/three-machines.md#capacity` and
 //! `docs/internals/design/bounds.md`.
 
 use std::array;

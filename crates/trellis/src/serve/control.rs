@@ -244,7 +244,7 @@ impl NodeControl {
         if !self.may_stop().await {
             return Err(format!(
                 "no majority counts without this node ({}); to rebuild it anyway, stop it and run `{}`",
-                manual_link("docs/operations/damaged-data.md"),
+                manual_link("docs/operations/troubleshooting.md#damaged-data"),
                 forced_rebuild(&dir)
             ));
         }

@@ -195,7 +195,7 @@ pub(crate) fn open_failure(error: OpenError) -> Failure {
     if exit == Exit::Damaged {
         message = format!(
             "{message}; this node is quarantined: `trellis rebuild` moves the data aside and copies it from the other nodes; without an intact one, use `--salvage` ({})",
-            manual_link("docs/errors/quarantined.md")
+            manual_link("docs/operations/troubleshooting.md#a-node-is-quarantined")
         );
     }
     if let Some(source) = std::error::Error::source(&error) {

@@ -1,5 +1,6 @@
 //! Tests how the binary exits: the code and message for each cause, and the handling of signals,
-//! for both `serve` and `local`. `docs/reference/signals-and-exit-codes.md` lists the exit codes.
+//! for both `serve` and `local`. `docs/operations/troubleshooting.md#exit-codes` lists the exit
+//! codes.
 
 use std::{
     fs,

@@ -39,7 +39,7 @@
 {{- /* Requiring tokens without being asked would lock out the clients of a release that has none. */}}
 {{- $choosesAuth := or .Values.config.api_auth (has "TRELLIS_API_AUTH" (include "trellis.envNames" . | fromJsonArray)) }}
 {{- if and .Values.api.enabled (not (or .Values.accessSecret .Values.config.admin_access $choosesAuth)) }}
-{{- fail "api.enabled needs a choice of authentication: set accessSecret or config.api_auth=remote to require tokens, or config.api_auth=none to let everyone who can connect use and administer the HTTP API. Only the last keeps existing clients without a token working (docs/operations/kubernetes-security.md)" }}
+{{- fail "api.enabled needs a choice of authentication: set accessSecret or config.api_auth=remote to require tokens, or config.api_auth=none to let everyone who can connect use and administer the HTTP API. Only the last keeps existing clients without a token working (docs/operations/kubernetes.md#tokens)" }}
 {{- end }}
 
 {{- $balancer := .Values.loadBalancer }}

@@ -157,10 +157,7 @@ mod tests {
     #[test]
     fn an_undocumented_exit_code_is_reported() {
         let tree = Tree::from_files(&[
-            (
-                "docs/operations/troubleshooting.md",
-                "\n| 0 | stopped |\n",
-            ),
+            ("docs/operations/troubleshooting.md", "\n| 0 | stopped |\n"),
             (
                 "crates/cli/src/exit.rs",
                 "enum Exit {\n    Done = 0,\n    Disk = 74,\n}\n",

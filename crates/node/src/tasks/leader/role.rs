@@ -91,7 +91,7 @@ async fn run_term(context: &Arc<NodeContext>, consensus: &Consensus, term: u64) 
             term,
             at = clock.now(now).0,
             "became leader after a cold start of unknown length; timers continue where they stopped ({})",
-            manual_link("docs/operations/clocks.md")
+            manual_link("docs/operations/maintenance.md#clocks")
         ),
     }
     let leaderless = context.clock.time_since_last_ping(clock.now(now), now);

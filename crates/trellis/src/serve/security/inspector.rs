@@ -63,7 +63,7 @@ impl Inspector for SecurityInspector {
         if self.needs_peer_certificate()
             && let Some(cause) = self.peer_certificate_error()
         {
-            let link = manual_link("docs/operations/tls.md#rejected-connections");
+            let link = manual_link("docs/operations/security.md#rejected-connections");
             let next_step = format!("replace the certificate in peer_tls_dir ({link})");
             add(WarningKind::CertificateRefused, cause, next_step);
         }
@@ -72,7 +72,7 @@ impl Inspector for SecurityInspector {
             .iter()
             .filter_map(PortMonitor::overdue_renewal)
         {
-            let link = manual_link("docs/operations/tls.md#renew-certificates");
+            let link = manual_link("docs/operations/security.md#renew-certificates");
             let next_step = format!("renew it, or remove it if it is an unused CA ({link})");
             add(WarningKind::CertificateRenewalOverdue, cause, next_step);
         }
@@ -81,7 +81,7 @@ impl Inspector for SecurityInspector {
             Some(format!("client {:?}: {expiry}", status.holder.name))
         });
         for cause in overdue_clients.take(CLIENT_WARNINGS_MAX) {
-            let link = manual_link("docs/operations/tls.md#renew-certificates");
+            let link = manual_link("docs/operations/security.md#renew-certificates");
             let next_step = format!("renew it, and reconnect a client that has no proxy ({link})");
             add(WarningKind::CertificateRenewalOverdue, cause, next_step);
         }

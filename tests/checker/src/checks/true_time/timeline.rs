@@ -1,5 +1,5 @@
 //! Derives from the recorded faults how far timers may and must advance, and which date most clocks
-//! show. `docs/operations/clocks.md` states these rules for users.
+//! show. `docs/operations/maintenance.md#clocks` states these rules for users.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

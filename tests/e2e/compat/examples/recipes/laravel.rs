@@ -98,7 +98,10 @@ pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
 
 /// Runs the production guide's token commands and listener, and the check of a faulty setup.
 fn notify_and_check(shell: &Shell) {
-    let _servers = set_up(shell, &mut Page::section("docs/recipes/laravel.md", "laravel"));
+    let _servers = set_up(
+        shell,
+        &mut Page::section("docs/recipes/laravel.md", "laravel"),
+    );
     let mut page = Page::section("docs/recipes/laravel.md", "production");
     shell.run(&page.next("token create"));
     page.blocks.retain(|block| block.language == "php");
@@ -130,7 +133,10 @@ fn notify_and_check(shell: &Shell) {
 
 /// The script causes incidents, such as a flood, and checks what Trellis shows about each.
 fn check_incidents(shell: &Shell) {
-    let _servers = set_up(shell, &mut Page::section("docs/recipes/laravel.md", "laravel"));
+    let _servers = set_up(
+        shell,
+        &mut Page::section("docs/recipes/laravel.md", "laravel"),
+    );
     // One incident needs a tube that stays plain.
     shell.run("echo TRELLIS_CONVERT_EXCLUDE=exports >>.env");
     let report = shell.run(r#"sh "$TESTS"/dashboard/run.sh incidents.js "$PWD""#);
@@ -140,7 +146,10 @@ fn check_incidents(shell: &Shell) {
 /// One tenant's slow jobs take both workers. During the failure of each node, the other tenant's
 /// jobs must all run as soon as one slow job has ended.
 fn share_workers(shell: &Shell) {
-    let _servers = set_up(shell, &mut Page::section("docs/recipes/laravel.md", "laravel"));
+    let _servers = set_up(
+        shell,
+        &mut Page::section("docs/recipes/laravel.md", "laravel"),
+    );
     let mut page = Page::section("docs/recipes/laravel.md", "tenants");
     shell.run("php artisan queue:work --once");
     write_boot_method(shell, &page.next("addToJobs"));

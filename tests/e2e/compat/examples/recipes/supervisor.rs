@@ -43,7 +43,10 @@ fn every_other_job_runs_once() {
 }
 
 fn supervise(shell: &Shell) {
-    let _servers = set_up(shell, &mut Page::section("docs/recipes/laravel.md", "laravel"));
+    let _servers = set_up(
+        shell,
+        &mut Page::section("docs/recipes/laravel.md", "laravel"),
+    );
     shell.run(r#"cp "$TESTS"/clients/php/recipes/supervised.php routes/console.php; touch runs"#);
     shell.write("supervisord.conf", &(DAEMON_CONFIG.to_owned() + &program()));
     shell.run("php artisan supervised hungry");

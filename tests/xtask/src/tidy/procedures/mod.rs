@@ -33,7 +33,8 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
         let is_run = |line| {
             let section = section_at(page, line);
             is_run_whole
-                || section.is_some_and(|name| tests.contains(&format!("\"{}\", \"{name}\"", page.path)))
+                || section
+                    .is_some_and(|name| tests.contains(&format!("\"{}\", \"{name}\"", page.path)))
         };
         let needs_marker = |passage: &Passage| match passage.kind {
             Kind::Block if is_run(passage.line) => None,

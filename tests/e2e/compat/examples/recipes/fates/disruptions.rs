@@ -15,7 +15,10 @@ fn in_laravel() {
         "recipes::fates::disruptions::in_laravel",
         || (),
         |shell| {
-            let _servers = laravel::set_up(shell, &mut Page::section("docs/recipes/laravel.md", "laravel"));
+            let _servers = laravel::set_up(
+                shell,
+                &mut Page::section("docs/recipes/laravel.md", "laravel"),
+            );
             let app = Application::new(shell, "laravel");
             check_disruptions(&app);
             assert_waits(&app, "work hang 1 --timeout=2", "has timed out");

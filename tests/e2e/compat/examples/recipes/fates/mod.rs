@@ -46,8 +46,10 @@ fn laravel() {
         "recipes::fates::laravel",
         || (),
         |shell| {
-            let _servers =
-                super::laravel::set_up(shell, &mut Page::section("docs/recipes/laravel.md", "laravel"));
+            let _servers = super::laravel::set_up(
+                shell,
+                &mut Page::section("docs/recipes/laravel.md", "laravel"),
+            );
             let app = Application::new(shell, "laravel");
             check_fates(
                 &app,
