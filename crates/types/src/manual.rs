@@ -30,7 +30,7 @@ mod tests {
     fn a_path_becomes_an_address_only_if_the_site_is_known() {
         for (path, page) in [
             ("docs/errors/api.md#conflict", "errors/api.html#conflict"),
-            ("docs/runbooks/README.md", "runbooks/index.html"),
+            ("docs/README.md", "index.html"),
         ] {
             assert_eq!(link(None, path), path);
             for site in ["https://a.example/q", "https://a.example/q/"] {
