@@ -24,7 +24,7 @@
 {{- end }}
 {{- if and (not $installed) (or $running (and $names (not $claims))) }}
 {{- $previous := first (concat $running $names) }}
-{{- fail (printf "the jobs of this release are in the claims data-%s-N, and the name %s would start another cluster without them: set fullnameOverride=%s. To give up those jobs, uninstall the release and run %s" $previous $name $previous $delete) }}
+{{- fail (printf "the jobs of this release are in the claims data-%s-N, and the name %s would start another cluster without them: undo the change, or set fullnameOverride=%s. To give up those jobs, save a backup, uninstall the release and run %s" $previous $name $previous $delete) }}
 {{- end }}
 
 {{- if and .Release.IsInstall .Values.backup.restore $claims }}
