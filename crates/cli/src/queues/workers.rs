@@ -99,7 +99,7 @@ fn format_workers(found: &Workers) -> Option<String> {
         ""
     };
     let advice = if found.workers.iter().any(|worker| worker.disconnected) {
-        "if a disconnected worker has gone, `trellis queues release QUEUE` returns its jobs now\n"
+        "if a disconnected worker has gone, `trellis queues release QUEUE` returns its jobs now; a job that still runs would then run twice\n"
     } else {
         ""
     };
