@@ -33,7 +33,12 @@ class Volumes(unittest.TestCase):
             (RESTORE, [claim()], False, "no effect.*delete pvc"),
             (SLOW, [claim(), stateful_set("trellis")], True, "restore a backup"),
             (SLOW, [claim(phase="Pending")], False, "never had a volume.*delete pvc"),
-            ({"backup": {"storage": {"size": "1Gi", "className": "slow"}}}, [claim("trellis-backups", labels={})], False, "pvc trellis-backups"),
+            (
+                {"backup": {"storage": {"size": "1Gi", "className": "slow"}}},
+                [claim("trellis-backups", labels={})],
+                False,
+                "pvc trellis-backups",
+            ),
         ]
         for values, installed, is_upgrade, reason in cases:
             with self.subTest(values), self.assertRaisesRegex(RefusedError, reason):

@@ -65,7 +65,9 @@ def outside_workers(release: Release) -> None:
         cleanup.enter_context(running(os.environ["TRELLIS"], "proxy", f"--listen={PROXY}", f"--to={','.join(addresses)}"))
         for address in (PROXY, HAPROXY):
             wait_for_listener(address)
-        loads = [OutsideLoad(release, name, "load.py", address, tube=name) for name, address in (("proxy", PROXY), ("haproxy", HAPROXY))]
+        loads: list[Load] = [
+            OutsideLoad(release, name, "load.py", address, tube=name) for name, address in (("proxy", PROXY), ("haproxy", HAPROXY))
+        ]
         for load in loads:
             cleanup.callback(load.output.kill)
         for event in (failures.power_cut, changes.upgrade):
