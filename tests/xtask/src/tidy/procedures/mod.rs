@@ -81,7 +81,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
 }
 
 /// Returns the name of the examples, if a line of the page is between their two markers.
-fn section_at<'a>(page: &'a SourceFile, line: usize) -> Option<&'a str> {
+fn section_at(page: &SourceFile, line: usize) -> Option<&str> {
     let earlier = page.text.lines().take(line);
     let markers = earlier.filter(|text| text.starts_with("<!--") && text.contains(" examples"));
     (markers.last()?.strip_prefix("<!-- examples: "))?.strip_suffix(" -->")
