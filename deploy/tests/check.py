@@ -214,8 +214,8 @@ def check_monitoring():
         run("promtool", "check", "rules", CHART / "files/rules.yaml", rendered)
         run("promtool", "test", "rules", DEPLOY / "tests/rules.yaml", shutil.copy(DEPLOY / "tests/release_rules.yaml", directory))
     query = re.search(r"&autoscaler >-\n(.*?)\n *eval_time", (DEPLOY / "tests/rules.yaml").read_text(), re.S)[1]
-    if query not in (DEPLOY.parent / "docs/guides/workers.md").read_text():
-        problem("the autoscaler's query in workers.md is not the one that deploy/tests/rules.yaml tests")
+    if query not in (DEPLOY.parent / "docs/operations/kubernetes-operations.md").read_text():
+        problem("the autoscaler's query in kubernetes-operations.md is not the one that deploy/tests/rules.yaml tests")
     for panel in dashboard["panels"]:
         check_current_values(panel)
     asked = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", [])]

@@ -86,15 +86,13 @@ fn queue_guide(shell: &Shell, receiver: &Receiver) {
     page.finish();
 }
 
-/// Every block of this guide is a worker that must print and acknowledge a message, except for the
-/// manifests for KEDA.
+/// Every block of this guide is a worker that must print and acknowledge a message.
 fn worker_guide(shell: &Shell) {
     let page = Page::section("docs/guides/workers.md", "workers");
     assert!(!page.blocks.is_empty());
     shell.write("send.sh", "#!/bin/sh\ncat\n");
     shell.run("chmod +x send.sh");
-    let workers = page.blocks.iter().filter(|block| block.language != "yaml");
-    for Block { language, code } in workers {
+    for Block { language, code } in &page.blocks {
         println!("worker:\n{code}");
         let command = match language.as_str() {
             "sh" => code.as_str(),
