@@ -63,8 +63,8 @@ browserTest(
     await visit(page, 'queues/shop-brief');
     await shows(page, 'ready to run');
     await callApi('DELETE', '/queues/shop-brief');
+    await page.locator('.tile').first().waitFor({ state: 'detached' });
     await shows(page, 'Queue not found');
-    assert.equal(await page.locator('.tile').count(), 0);
     await visit(page, 'cluster');
     await shows(page, 'Only a token that may read all queues');
     await visit(page, 'schedules');
