@@ -64,5 +64,5 @@ fmt:
 	@$(CARGO) fmt --all
 
 reference:
-	@$(INSTALL) dev
-	@UPDATE_REFERENCE=1 $(CARGO) test --workspace --bin trellis reference::
+	@$(INSTALL) nextest
+	@UPDATE_REFERENCE=1 $(CARGO) nextest run --workspace --exclude trellis-bench -E 'test(/^reference::/) | test(the_metrics_reference)'

@@ -7,20 +7,27 @@
 use std::{fmt, sync::Arc};
 
 use prometheus_client::{
+    collector::Collector,
+    encoding::DescriptorEncoder,
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
     registry::{Metric, Registry, Unit},
 };
 
-/// Adds one metric to a registry.
-type Registration = Arc<dyn Fn(&mut Registry) + Send + Sync>;
+#[derive(Clone, Debug)]
+struct Declaration {
+    name: &'static str,
+    help: &'static str,
+    metric: Arc<dyn Metric>,
+}
 
 /// The metrics of one component.
 ///
 /// A name omits the registry's prefix and a counter's `_total`. If it ends with `_seconds` or
-/// `_bytes`, the metric has that unit. A help text omits the final period.
+/// `_bytes`, the metric has that unit. A help text names the metric's labels and omits the final
+/// period, because `docs/reference/metrics.md` is generated from it.
 #[derive(Clone, Default)]
 pub struct MetricSet {
-    registrations: Vec<Registration>,
+    declarations: Vec<Declaration>,
 }
 
 impl MetricSet {
@@ -44,7 +51,7 @@ impl MetricSet {
         self.add(name, help, Histogram::new(buckets))
     }
 
-    /// Creates a metric `M` with labels `L`. Scrapes omit it while it has no series.
+    /// Creates a metric `M` with labels `L`. Scrapes describe it even while it has no series.
     pub fn family<L, M>(&mut self, name: &'static str, help: &'static str) -> Family<L, M>
     where
         Family<L, M>: Metric + Clone + Default,
@@ -54,19 +61,27 @@ impl MetricSet {
 
     /// Adds all metrics to `registry`. The registry sees every later update of their values.
     pub fn register(&self, registry: &mut Registry) {
-        for register in &self.registrations {
-            register(registry);
-        }
+        registry.register_collector(Box::new(self.clone()));
     }
 
     fn add<M: Metric + Clone>(&mut self, name: &'static str, help: &'static str, metric: M) -> M {
-        let shared = metric.clone();
-        let register = move |registry: &mut Registry| match split_unit(name) {
-            Some((stem, unit)) => registry.register_with_unit(stem, help, unit, shared.clone()),
-            None => registry.register(name, help, shared.clone()),
-        };
-        self.registrations.push(Arc::new(register));
+        self.declarations.push(Declaration {
+            name,
+            help,
+            metric: Arc::new(metric.clone()),
+        });
         metric
+    }
+}
+
+impl Collector for MetricSet {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        for Declaration { name, help, metric } in &self.declarations {
+            let (stem, unit) = split_unit(name);
+            let kind = metric.metric_type();
+            metric.encode(encoder.encode_descriptor(stem, help, unit.as_ref(), kind)?)?;
+        }
+        Ok(())
     }
 }
 
@@ -76,14 +91,14 @@ impl fmt::Debug for MetricSet {
     }
 }
 
-/// Splits the unit suffix off a metric's name, because the registry appends the unit itself.
+/// Splits the unit suffix off a metric's name, because the encoder appends the unit itself.
 /// Metrics are declared with the suffix so that searching the source for an exported name finds the
 /// declaration.
-fn split_unit(name: &str) -> Option<(&str, Unit)> {
-    match name.rsplit_once('_')? {
-        (stem, "seconds") => Some((stem, Unit::Seconds)),
-        (stem, "bytes") => Some((stem, Unit::Bytes)),
-        _ => None,
+fn split_unit(name: &str) -> (&str, Option<Unit>) {
+    match name.rsplit_once('_') {
+        Some((stem, "seconds")) => (stem, Some(Unit::Seconds)),
+        Some((stem, "bytes")) => (stem, Some(Unit::Bytes)),
+        _ => (name, None),
     }
 }
 
@@ -98,6 +113,7 @@ mod tests {
         let mut set = MetricSet::default();
         let written = set.counter("written_bytes", "Bytes written");
         let index = set.gauge("written_index", "Last index");
+        set.family::<[(&str, &str); 1], Counter>("refusals", "Refusals");
         written.inc_by(3);
         let mut registry = Registry::with_prefix("test");
         set.register(&mut registry);
@@ -108,13 +124,15 @@ mod tests {
         assert_eq!(
             text.lines().collect::<Vec<_>>(),
             [
-                "# HELP test_written_bytes Bytes written.",
+                "# HELP test_written_bytes Bytes written",
                 "# TYPE test_written_bytes counter",
                 "# UNIT test_written_bytes bytes",
                 "test_written_bytes_total 3",
-                "# HELP test_written_index Last index.",
+                "# HELP test_written_index Last index",
                 "# TYPE test_written_index gauge",
                 "test_written_index 4",
+                "# HELP test_refusals Refusals",
+                "# TYPE test_refusals counter",
                 "# EOF",
             ]
         );

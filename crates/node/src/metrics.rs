@@ -54,15 +54,15 @@ impl Default for NodeMetrics {
             ),
             read_index_requests: set.counter(
                 "read_index_requests",
-                "Requests for a read index that this node has made",
+                "Times that this node has asked the leader to confirm a read or an empty poll. Concurrent reads share a request",
             ),
             refused_commands: set.family(
                 "refused_commands",
-                "beanstalkd commands that lacked a permission",
+                "beanstalkd commands and watched tubes for which a `client` lacked a `permission`. The label `client` is empty for a client without an entry in the access file",
             ),
             share_refusals: set.family(
                 "share_refusals",
-                "Puts and sends that exceeded a client's share of memory or disk",
+                "Puts and sends that exceeded the share of a `client`, by `resource`: `memory` or `disk`",
             ),
             body_pool_used_bytes: set.gauge(
                 "body_pool_used_bytes",
@@ -70,7 +70,7 @@ impl Default for NodeMetrics {
             ),
             bodies_refused: set.family(
                 "bodies_refused",
-                "Puts and HTTP requests that got no memory for their body",
+                "Puts and HTTP requests that got no memory for their body, by `reason`: `timeout`, `low_memory` or `too_large`",
             ),
             set,
         }

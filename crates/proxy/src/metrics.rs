@@ -41,7 +41,7 @@ impl Default for ProxyMetrics {
             connections: set.gauge("connections", "Open client connections"),
             refused_connections: set.counter(
                 "refused_connections",
-                "Client connections that were closed at the connection limit",
+                "Client connections that were closed at `--max-connections`. Alert on any",
             ),
             spare_connections: set.gauge(
                 "spare_connections",
@@ -61,18 +61,18 @@ impl Default for ProxyMetrics {
             ),
             resume_seconds: set.histogram(
                 "resume_seconds",
-                "Time from detecting a failed or draining node until the session continued on another",
+                "Time from detecting a failed or draining node until the session continued on another. Detecting a silent node takes another 2.5 s",
                 exponential_buckets(0.005, 2.0, 13),
             ),
             failed_sessions: set.family(
                 "failed_sessions",
-                "Client connections that were closed because their session could not continue",
+                "Client connections that were closed because their session could not continue, by `reason`. Alert on any",
             ),
             node_usable: set.family(
                 "node_usable",
-                "1 if this address accepted the latest connection or probe",
+                "Whether an `address` accepted the latest connection or probe",
             ),
-            node_connections: set.family("node_connections", "Open connections to this address"),
+            node_connections: set.family("node_connections", "Connections in use to an `address`"),
             set,
         };
         // An alert on an increase would miss the first failure of a series that did not exist

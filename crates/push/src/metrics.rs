@@ -43,7 +43,7 @@ impl Default for PushMetrics {
     fn default() -> Self {
         let mut set = MetricSet::default();
         Self {
-            deliveries: set.family("webhooks", "Webhooks sent by this node, by result"),
+            deliveries: set.family("webhooks", "Webhooks sent by this node, by `outcome`: `done`, `failed`, `rejected` or `refused` (the destination is not allowed, or too few file descriptors are left)"),
             response_time: set.histogram(
                 "webhook_seconds",
                 "Response time of webhook receivers",

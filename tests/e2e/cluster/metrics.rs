@@ -1,13 +1,13 @@
 //! Tests which metrics a node exports.
 
-use std::{collections::BTreeSet, fs, time::Duration};
+use std::{collections::BTreeMap, env, fs, time::Duration};
 
 use serde_json::json;
 use trellis_testkit::{
     admin::{get, http_request_with_headers},
     assert_released_metrics,
     certificates::{CertificateAuthority, CertificateKind},
-    process::{Cluster, Nodes, temporary_dir},
+    process::{Cluster, Nodes, ProxyProcess, temporary_dir, trellis_binary},
     receiver::{Reaction, Receiver},
     repository_path,
     user::user,
@@ -33,7 +33,7 @@ const REPLICATED_SERIES: [&str; 6] = [
 ];
 
 #[test]
-fn every_metric_is_documented_and_no_released_one_has_changed() {
+fn the_metrics_reference_is_current_and_no_released_one_has_changed() {
     let tls_dir = temporary_dir().expect("a directory");
     CertificateAuthority::new("ours")
         .expect("a CA")
@@ -62,8 +62,12 @@ fn every_metric_is_documented_and_no_released_one_has_changed() {
             None => Ok(scrapes),
         }
     });
-    assert_documented(&scrapes);
     assert_released_metrics("node", &scrapes);
+
+    let binary = trellis_binary().expect("a binary");
+    let proxy = ProxyProcess::start(&binary, [cluster.address(0)], &[]).expect("a proxy");
+    let proxy_scrape = get(proxy.admin_address, "/metrics").expect("metrics");
+    check_reference(&scrapes, &proxy_scrape);
 }
 
 #[test]
@@ -119,19 +123,35 @@ fn scrape_all(cluster: &Cluster) -> String {
         .collect()
 }
 
-fn assert_documented(scrapes: &str) {
-    let document = repository_path("docs/reference/metrics.md");
-    let document = fs::read_to_string(document).expect("the document");
-    let is_documented = |name: &str| {
-        document.contains(&format!("`{name}`")) || document.contains(&format!("`{name}_total`"))
-    };
-    let missing: BTreeSet<_> = scrapes
-        .lines()
-        .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
-        .filter(|name| !is_documented(name))
-        .collect();
+/// Compares the reference with these scrapes, or rewrites it if `UPDATE_REFERENCE` is set.
+fn check_reference(node_scrapes: &str, proxy_scrape: &str) {
+    let page = include_str!("metrics_page.txt")
+        .replace("{node}", &table_rows(node_scrapes))
+        .replace("{proxy}", &table_rows(proxy_scrape));
+    let path = repository_path("docs/reference/metrics.md");
+    if env::var_os("UPDATE_REFERENCE").is_some() {
+        fs::write(&path, &page).expect("docs is writable");
+    }
+    let committed = fs::read_to_string(path).expect("the reference");
+    let difference = page.lines().zip(committed.lines()).find(|(a, b)| a != b);
     assert!(
-        missing.is_empty(),
-        "docs/reference/metrics.md does not explain {missing:#?}"
+        committed == page,
+        "docs/reference/metrics.md is out of date: run `make reference`. First changed line (new, old): {difference:?}"
     );
+}
+
+/// Returns a Markdown row with the name, type and help text of each metric, sorted by name.
+fn table_rows(scrapes: &str) -> String {
+    let by_name = |prefix: &str| -> BTreeMap<&str, &str> {
+        scrapes
+            .lines()
+            .filter_map(|line| line.strip_prefix(prefix)?.split_once(' '))
+            .collect()
+    };
+    let (kinds, helps) = (by_name("# TYPE "), by_name("# HELP "));
+    let row = |(name, kind)| {
+        let help = helps[name].trim_end_matches('.');
+        format!("| `{name}` | {kind} | {help}. |")
+    };
+    kinds.into_iter().map(row).collect::<Vec<_>>().join("\n")
 }

@@ -15,8 +15,9 @@ type Labels<'a, const N: usize> = [(&'static str, &'a str); N];
 /// The metrics of one scrape, in the order in which they were added.
 ///
 /// A name omits the prefix `trellis_` and a counter's `_total`. A gauge's value is an integer or a
-/// `bool`, and saturates at `i64::MAX`. A family without series still reports its help text and
-/// type.
+/// `bool`, and saturates at `i64::MAX`. A help text names the metric's labels, because
+/// `docs/reference/metrics.md` is generated from it. A family without series still reports its help
+/// text and type, so add it even then.
 #[derive(Debug, Default)]
 pub struct Metrics {
     families: Vec<Family>,

@@ -54,7 +54,7 @@ pub(crate) async fn metrics(
     }
     scrape_registry.register(
         "api_overloads",
-        "HTTP requests refused for lack of capacity",
+        "HTTP requests refused for lack of capacity, by `reason`: `connections`, `requests`, `responses`, `waits`, `headers` or `history`",
         refusals,
     );
     let reports = Family::<[(&str, &str); 1], Counter>::default();
@@ -63,12 +63,12 @@ pub(crate) async fn metrics(
     }
     scrape_registry.register(
         "refused_reports",
-        "Failure reports refused for their token, or because the job is not in history",
+        "Failure reports that this node has refused, by `reason`: `no_token`, `not_allowed` or `not_kept`",
         reports,
     );
     scrape_registry.register(
         "sqs_requests",
-        "SQS requests by action and error code",
+        "SQS requests, by `action` and `code`, which is `ok` or the error code",
         trellis_sqs::request_counts(),
     );
     // Both registries are written before the single `# EOF` marker.

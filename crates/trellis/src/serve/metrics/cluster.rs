@@ -12,7 +12,7 @@ pub(super) fn add_status(metrics: &mut Metrics, status: &Status) {
     if let Some(cluster) = &status.cluster {
         metrics.gauge_family(
             "cluster_info",
-            "Cluster that this node belongs to",
+            "Always 1. The label `cluster` is the ID of the cluster",
             [([("cluster", cluster.as_str())], 1)],
         );
     }
@@ -45,12 +45,12 @@ pub(super) fn add_status_without_node(metrics: &mut Metrics, name: &str, is_quar
 fn add_identity(metrics: &mut Metrics, version: &str, node: &str, name: &str) {
     metrics.gauge_family(
         "build_info",
-        "Version of this binary",
+        "Always 1. The label `version` is the version of this binary",
         [([("version", version)], 1)],
     );
     metrics.gauge_family(
         "node_info",
-        "Identity of this node",
+        "Always 1. The labels `node` and `name` are the ID and the name of this node",
         [([("node", node), ("name", name)], 1)],
     );
 }
@@ -99,7 +99,7 @@ fn add_faults(metrics: &mut Metrics, status: &Status) {
     );
     metrics.counter(
         "digest_mismatches",
-        "Mismatches detected between two replicas",
+        "Mismatches detected between two replicas. Report any as a bug",
         status.digest_mismatches,
     );
 }
@@ -108,7 +108,7 @@ fn add_assessment(metrics: &mut Metrics, assessment: &Assessment) {
     // Unknown is the lowest value, so the maximum over all nodes ignores one that is cut off.
     metrics.gauge(
         "failure_tolerance",
-        "Voters that can fail now without stopping the cluster; -1 if that is unknown",
+        "Voters that can fail now without stopping the cluster; -1 if that is unknown. A drain does not lower it. Take the maximum over nodes",
         assessment.failure_tolerance.map_or(-1, i64::from),
     );
     // A node can have several warnings of one kind. The label is not called `node`, because many
@@ -125,7 +125,7 @@ fn add_assessment(metrics: &mut Metrics, assessment: &Assessment) {
         .collect();
     metrics.gauge_family(
         "warning",
-        "Something on a member would break the next start or repair",
+        "1 for each warning of `trellis status`, by `kind` and `member`. A node without a leader reports only its own",
         warnings.into_iter().map(|labels| (labels, 1)),
     );
 }
@@ -180,19 +180,19 @@ fn add_peers(metrics: &mut Metrics, status: &Status) {
     }
     metrics.gauge_family(
         "raft_replication_lag_entries",
-        "Log entries that a member is behind, as seen by the leader",
+        "Log entries that a `peer` is behind. Only the leader reports it",
         peers
             .iter()
             .filter_map(|peer| Some((labels(peer), peer.lag?))),
     );
     metrics.gauge_family(
         "peer_present",
-        "Whether a member has responded recently",
+        "Whether a `peer` has responded recently. During a replacement, `peer` means the new member of that name",
         peers.iter().map(|peer| (labels(peer), peer.present)),
     );
     metrics.gauge_family(
         "peer_slow",
-        "Whether the leader has found a member slower than its peers",
+        "Whether the leader has found a `peer` slower than the other members",
         peers.iter().map(|peer| (labels(peer), peer.slow.is_some())),
     );
     // Only a leader withdraws this finding, so a node without one would repeat it indefinitely.
@@ -201,7 +201,7 @@ fn add_peers(metrics: &mut Metrics, status: &Status) {
     }
     metrics.gauge_family(
         "peer_not_catching_up",
-        "Whether a member is behind the leader and does not catch up",
+        "Whether a `peer` is reachable, but does not catch up with the leader",
         peers
             .iter()
             .map(|peer| (labels(peer), peer.not_catching_up.is_some())),
@@ -231,7 +231,7 @@ pub(super) fn add_capacity(metrics: &mut Metrics, status: &Status) {
     );
     metrics.gauge(
         "jobs_max",
-        "Maximum number of jobs that fit into the smallest member's memory",
+        "Maximum number of plain jobs that fit into the smallest member's memory",
         status.jobs_max,
     );
     metrics.gauge(
@@ -265,7 +265,7 @@ fn add_local_capacity(metrics: &mut Metrics, status: &Status) {
     let disk = status.disk.unwrap_or_default();
     metrics.gauge(
         "storage_disk_free_bytes",
-        "Free space on this node's volume",
+        "Free space on this node's volume. Jobs that are accepted but not yet written count as used",
         disk.free,
     );
     metrics.gauge(

@@ -92,7 +92,7 @@ impl MetricsCollector {
         }
         metrics.gauge(
             "backup_timestamp_seconds",
-            "Unix time of the last backup saved from this node; 0 if there was none",
+            "Unix time of the last backup saved from this node, even before a restart; 0 if there was none",
             self.backups.last_saved_seconds(),
         );
         if let Some(bytes) = resident_bytes() {
@@ -136,13 +136,12 @@ impl MetricsCollector {
             let census = self.count_workers(node);
             queues::add_health(metrics, &QueueHealth::collect(node, push, &census));
         }
-        if let Some(expiry) = earliest_token_expiry(data_plane, self.access_file.as_ref()) {
-            metrics.gauge(
-                "token_end_seconds",
-                "Expiry of the first token to expire, as a Unix timestamp",
-                expiry,
-            );
-        }
+        let expiry = earliest_token_expiry(data_plane, self.access_file.as_ref());
+        metrics.gauge_family(
+            "token_end_seconds",
+            "Earliest expiry (Unix time) of a token in the access file or, on shard 0, in the cluster. An expired token counts until it is revoked. Omitted if no token expires",
+            expiry.map(|expiry| ([], expiry)),
+        );
     }
 
     fn count_workers(&self, node: &Node) -> Arc<WorkerCensus> {
@@ -166,25 +165,25 @@ impl MetricsCollector {
 
     fn add_named_clients(&self, metrics: &mut Metrics) {
         let certificates = self.security.client_certificates();
-        if !certificates.is_empty() {
-            metrics.gauge_family(
-                "client_certificate_end_seconds",
-                "Expiry of the certificate with which a client connects, as a Unix timestamp",
-                certificates
-                    .iter()
-                    .map(|used| ([("client", used.holder.name.as_str())], used.expires_at)),
-            );
-        }
-        if let Some(clients) = &self.restricted_clients {
-            let refusals = clients.refused_connections();
-            metrics.counter_family(
-                "client_connections_refused",
-                "Connections that were closed at a client's limit or share",
-                refusals
-                    .iter()
-                    .map(|(name, count)| ([("client", name.as_str())], *count)),
-            );
-        }
+        metrics.gauge_family(
+            "client_certificate_end_seconds",
+            "Expiry (Unix time) of the certificate with which a beanstalkd `client` connects",
+            certificates
+                .iter()
+                .map(|used| ([("client", used.holder.name.as_str())], used.expires_at)),
+        );
+        let refusals = self
+            .restricted_clients
+            .as_ref()
+            .map(|clients| clients.refused_connections())
+            .unwrap_or_default();
+        metrics.counter_family(
+            "client_connections_refused",
+            "Connections that were closed at the limit or share of a beanstalkd `client`",
+            refusals
+                .iter()
+                .map(|(name, count)| ([("client", name.as_str())], *count)),
+        );
     }
 
     fn add_clients(&self, metrics: &mut Metrics, counters: &Counters) {
@@ -218,13 +217,13 @@ impl MetricsCollector {
             .map(|counter| [("command", counter.key().trim_start_matches("cmd-"))]);
         metrics.counter_family(
             "commands",
-            "Well-formed client commands",
+            "Well-formed beanstalkd commands, by `command`",
             commands.zip(counters.commands),
         );
         let errors = self.errors.counts().into_iter();
         metrics.counter_family(
             "client_errors",
-            "Error replies sent to clients",
+            "Error replies sent to beanstalkd clients, by `reply`",
             errors.map(|(reply, count)| ([("reply", reply)], count)),
         );
     }
@@ -237,36 +236,32 @@ fn add_reloads(metrics: &mut Metrics, ports: &[PortMetrics], access_file: Option
         .collect();
     if let Some(file) = access_file {
         failures.push(([("port", "access_file")], file.reload_error().is_some()));
-        metrics.gauge_family(
-            "access_file_info",
-            "Always 1; the label is a hash of the loaded access file",
-            [([("hash", file.entries_hash().as_str())], 1)],
-        );
     }
-    if !failures.is_empty() {
-        metrics.gauge_family(
-            "tls_reload_failed",
-            "Whether the files on disk are invalid, so that previous ones remain in use",
-            failures,
-        );
-    }
+    metrics.gauge_family(
+        "tls_reload_failed",
+        "Whether the files of a `port`, or the `access_file`, are invalid, so that previous ones remain in use",
+        failures,
+    );
+    let hash = access_file.map(AccessFile::entries_hash);
+    metrics.gauge_family(
+        "access_file_info",
+        "Always 1. The label `hash` is equal on nodes that have loaded the same entries. Omitted without an access file",
+        hash.iter().map(|hash| ([("hash", hash.as_str())], 1)),
+    );
 }
 
 fn add_tls(metrics: &mut Metrics, ports: &[PortMetrics]) {
-    if ports.is_empty() {
-        return;
-    }
     let label = |port: &PortMetrics| ("port", port.port);
     metrics.gauge_family(
         "tls_certificate_end_seconds",
-        "Expiry of the first certificate in use to expire, as a Unix timestamp",
+        "Earliest expiry (Unix time) of the certificates that a `port` uses",
         ports
             .iter()
             .map(|port| ([label(port)], port.certificate_expiry)),
     );
     metrics.counter_family(
         "tls_handshakes",
-        "TLS handshakes by result",
+        "TLS handshakes, by `port` and `result`: `done` or `failed`",
         ports.iter().flat_map(|port| {
             [
                 ([label(port), ("result", "done")], port.succeeded),

@@ -20,12 +20,12 @@ pub(super) fn add_totals(metrics: &mut Metrics, data_plane: &DataPlane) {
         data_plane.queue_metrics(|all| (all.totals, all.excused_deliveries, all.times));
     metrics.counter_family(
         "messages",
-        "Messages of all managed queues by event, since startup",
+        "Messages of all managed queues since startup, by `event`: `sent`, `delivered`, `done`, `failed`, `died`, `dropped`, `expired`, `deleted` or `duplicates`. The events `given_up`, `retried_as_copy` and `postponed` are parts of `done` and `failed`",
         events(&totals).map(|(event, count)| ([("event", event)], count)),
     );
     metrics.counter(
         "deliveries_excused",
-        "Deliveries that cost no attempt because a fault of the cluster may have ended them, since startup",
+        "Deliveries that cost no attempt because a fault of the cluster may have ended them, since startup. If it keeps rising, failing messages do not reach their retry limit",
         excused,
     );
     metrics.counter(
@@ -52,7 +52,7 @@ pub(super) fn add_totals(metrics: &mut Metrics, data_plane: &DataPlane) {
         );
         metrics.gauge(
             "history_suspended",
-            "Whether message history is not recorded for lack of disk space",
+            "Whether a leader of 0.9.0 has suspended message history for lack of disk space",
             is_suspended,
         );
     }
@@ -62,12 +62,12 @@ pub(super) fn add_totals(metrics: &mut Metrics, data_plane: &DataPlane) {
 pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
     metrics.gauge(
         "backlog_age_seconds",
-        "Longest wait of a message since it became ready, except in queues that are paused or have only dead letters",
+        "Longest wait of a message since it became ready or a pause ended, except in queues that are paused or have only dead letters",
         health.backlog_age_s,
     );
     metrics.gauge(
         "dead_letters",
-        "Buried messages, and messages in dead-letter queues",
+        "Buried messages, and ready ones in dead-letter queues",
         health.dead_letters,
     );
     metrics.gauge(
@@ -77,7 +77,7 @@ pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
     );
     metrics.gauge_family(
         "queue_failed_jobs",
-        "Unresolved failed jobs of a queue; reported for up to 100 queues that have any",
+        "Unresolved failed jobs of a `queue`, for the 100 queues that have the most",
         health
             .failed_jobs_by_queue
             .iter()
@@ -85,7 +85,7 @@ pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
     );
     metrics.gauge_family(
         "queue_expired_failed_jobs",
-        "Failed jobs that left a queue's history unresolved, until they are dismissed; reported for up to 100 queues that have any",
+        "Failed jobs that left the history of a `queue` unresolved and have not been dismissed, for up to 100 queues",
         health
             .expired_failed_jobs_by_queue
             .iter()
@@ -104,7 +104,7 @@ pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
 
     metrics.gauge_family(
         "queue_workers",
-        "Workers of a queue or plain tube on all nodes; omitted while that is unknown",
+        "Workers of a `queue` or plain tube on all nodes, for the first 1,000. Omitted while the number is unknown",
         health
             .workers_by_queue
             .iter()
@@ -112,7 +112,7 @@ pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
     );
     metrics.gauge_family(
         "queue_running_age_seconds",
-        "Time for which the oldest running job of a queue or plain tube has run; omitted if none is running",
+        "Time for which the oldest running job of a `queue` or plain tube has run, for the 1,000 with the oldest. Omitted while no job is running",
         health
             .running_age_by_queue
             .iter()
@@ -125,7 +125,7 @@ pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
         .collect();
     metrics.gauge_family(
         "queues",
-        "Queues and plain tubes by status",
+        "Queues and plain tubes by `status`, including those unused for less than 10 s",
         statuses
             .iter()
             .map(|(status, count)| ([("status", status.as_str())], *count)),
@@ -137,7 +137,7 @@ pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
         .collect();
     metrics.gauge_family(
         "queue_status",
-        "Status of a queue or plain tube that needs attention; reported for up to 100 in each status",
+        "1 for each `queue` or plain tube that needs attention, for up to 100 in each `status`",
         needing_attention
             .iter()
             .map(|(queue, status)| ([("queue", *queue), ("status", status.as_str())], 1)),
@@ -223,7 +223,7 @@ impl QueueScan {
         }
         metrics.gauge_family(
             "queue_workers_wanted",
-            "Messages in flight, and ready ones that may start; may be omitted if it is 0",
+            "Messages of a `queue` that are in flight or may start now. A value of 0 is reported only for the 100 busiest queues",
             wanted
                 .into_iter()
                 .map(|(name, workers)| ([("queue", name)], workers)),
@@ -237,7 +237,7 @@ impl QueueScan {
         }
         metrics.counter_family(
             "queue_messages",
-            "Messages of a managed queue by event; reported for the busiest queues only",
+            "Messages by `queue` and `event`, as in `trellis_messages`, for the 100 busiest queues",
             queues.iter().flat_map(|queue| {
                 events(&queue.totals)
                     .map(|(event, count)| ([queue.label(), ("event", event)], count))
@@ -245,12 +245,12 @@ impl QueueScan {
         );
         metrics.histogram_family(
             "queue_wait_seconds",
-            "Time from when a message is due until its first delivery; reported for the busiest queues only",
+            "Time from when a message is due until its first delivery, by `queue`, for the 100 busiest queues",
             queues.iter().map(|queue| ([queue.label()], queue.times.wait)),
         );
         metrics.histogram_family(
             "queue_run_seconds",
-            "Time from a delivery until it is acknowledged, fails or times out; reported for the busiest queues only",
+            "Time from a delivery until it is acknowledged, fails or times out, by `queue`, for the 100 busiest queues",
             queues.iter().map(|queue| ([queue.label()], queue.times.run)),
         );
     }

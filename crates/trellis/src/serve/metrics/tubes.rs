@@ -17,7 +17,11 @@ type JobCounts = [u64; STATES.len()];
 
 /// Adds the metrics of all tubes together.
 pub(super) fn add_totals(metrics: &mut Metrics, server: &ServerView) {
-    metrics.gauge("tubes", "Tubes in the cluster", server.tubes);
+    metrics.gauge(
+        "tubes",
+        "Tubes in the cluster, including those unused for less than 10 s",
+        server.tubes,
+    );
     metrics.gauge(
         "waits",
         "Waiting reserve commands in the cluster",
@@ -130,7 +134,7 @@ impl TubeScan {
         }
         metrics.gauge_family(
             "tube_jobs",
-            "Jobs of a tube by state; reported for a limited number of tubes",
+            "Jobs by `tube` and `state`, for the first 200 tubes",
             tubes.iter().flat_map(|tube| {
                 let labels = STATES.map(|state| [tube.label(), ("state", state)]);
                 zip(labels, tube.jobs)
@@ -138,7 +142,7 @@ impl TubeScan {
         );
         metrics.gauge_family(
             "other_tubes_jobs",
-            "Jobs by state in all tubes that are not reported individually",
+            "Jobs by `state` in all tubes after the first 200",
             zip(
                 STATES.map(|state| [("state", state)]),
                 self.unlabeled_jobs(server),
@@ -146,17 +150,17 @@ impl TubeScan {
         );
         metrics.gauge_family(
             "tube_waiting",
-            "Waiting reserve commands that watch a tube; reported for a limited number of tubes",
+            "Waiting reserve commands that watch a `tube`, for the first 200 tubes",
             tubes.iter().map(|tube| ([tube.label()], tube.waiting)),
         );
         metrics.gauge_family(
             "tube_paused",
-            "Whether a tube is paused; reported for a limited number of tubes",
+            "Whether a `tube` is paused, for the first 200 tubes",
             tubes.iter().map(|tube| ([tube.label()], tube.is_paused)),
         );
         metrics.gauge_family(
             "tube_ready_age_seconds",
-            "Longest wait of a ready job in a tube; reported for a limited number of tubes",
+            "Longest wait of a ready job in a `tube`, for the first 200 tubes",
             tubes
                 .iter()
                 .filter_map(|tube| Some(([tube.label()], tube.ready_age?))),
