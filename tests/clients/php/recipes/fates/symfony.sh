@@ -38,7 +38,7 @@ retry_in_framework() {
 }
 
 retry_in_trellis() {
-    trellis queues retry emails --state failed --name "$1" --yes
+    trellis queues retry emails --state failed --name "$1" --yes --force
     work succeed 1
 }
 
